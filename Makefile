@@ -74,9 +74,9 @@ endure: $(VENV)/dev.stamp
 
 outbox: $(VENV)/dev.stamp
 	$(PY) -m fencepost.jepsen.rigs.cluster run --commands 100000 --seed 1 --out build/outbox.json $(ARGS)
-	SOURCE_TRANSACTIONS=100000 $(VENV)/bin/pytest -m endure tests/runtime/sources/test_faults.py
-	CONTRACT_STEPS=40 $(VENV)/bin/pytest -m endure tests/runtime/application/database/test_contract.py -k "sqlite3 or :psycopg or :asyncpg"
-	WORKER_RELEASES=20 $(VENV)/bin/pytest -m endure -s tests/runtime/application/worker/test_releases.py
+	SOURCE_TRANSACTIONS=100000 $(VENV)/bin/pytest -m endure tests/sources/test_faults.py
+	CONTRACT_STEPS=40 $(VENV)/bin/pytest -m endure tests/application/database/test_contract.py -k "sqlite3 or :psycopg or :asyncpg"
+	WORKER_RELEASES=20 $(VENV)/bin/pytest -m endure -s tests/application/worker/test_releases.py
 
 judge: $(VENV)/dev.stamp
 	$(PY) -m fencepost.jepsen.rigs.judge $(ARGS)
@@ -147,7 +147,7 @@ mutate: $(VENV)/dev.stamp
 	$(PY) -m tests.project.mutate $(ARGS)
 
 pictures: $(VENV)/dev.stamp
-	$(PY) -m tests.runtime.http.page.pictures
+	$(PY) -m tests.server.http.page.pictures
 
 coverage: $(VENV)/dev.stamp
 	$(PY) -m coverage run -m pytest $(ARGS)

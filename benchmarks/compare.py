@@ -28,8 +28,8 @@ from typing import Any
 from benchmarks import etcd
 from benchmarks.etcd import Figures
 from benchmarks.rounds import alternate, machine
-from fencepost.jepsen.cluster.local import until
 from fencepost.jepsen.rigs.nodes import LocalCluster
+from fencepost.testing.cluster.local import until
 
 VALUE_BYTES = 200
 LEDGER = """

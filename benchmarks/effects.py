@@ -49,11 +49,11 @@ from benchmarks.load import processor_s
 from benchmarks.rounds import alternate, machine, spread
 from benchmarks.worker_systems import Program
 from fencepost import Command
-from fencepost.jepsen.cluster.local import node_command
 from fencepost.jepsen.rigs.nodes import LocalCluster
 from fencepost.jepsen.rigs.servers import find_program
-from fencepost.runtime.config.certificates import Authority
-from fencepost.runtime.config.cluster_files import replace_files, write_new
+from fencepost.server.config.certificates import Authority
+from fencepost.server.config.cluster_files import replace_files, write_new
+from fencepost.testing.cluster.local import node_command
 
 ApiCall = Callable[[str], Awaitable[Any]]
 PAYLOAD = {"account": "acct-0001", "cents": 12345}

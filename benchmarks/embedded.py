@@ -30,7 +30,7 @@ from typing import Any
 from benchmarks import etcd
 from benchmarks.embedded_node import VALUE
 from benchmarks.rounds import alternate, machine
-from fencepost.jepsen.cluster.local import free_peer_addresses, until
+from fencepost.testing.cluster.local import free_peer_addresses, until
 
 Rates = dict[tuple[str, str], float]
 """Operations a second, by operation and by the role of the node that is called."""

@@ -24,7 +24,7 @@ from pathlib import Path
 from typing import Any
 
 from fencepost import ApplyContext, Client, FencepostError, Node, NodeSettings, Outbox, SqliteMachine
-from fencepost.runtime.config.cluster_files import client_address
+from fencepost.server.config.cluster_files import client_address
 
 VALUE = b"v" * 200
 KEY = "k" * 16
@@ -152,7 +152,7 @@ async def serve_log(variants: list[str], settings: NodeSettings) -> None:
     """The variants are "rising" or "random" ids, and appends through a "client"."""
     # These are imported here, because `--beside` also runs this file with releases that have no Log.
     from fencepost import Log
-    from fencepost.runtime.embedding.log.tables import records_from
+    from fencepost.embedded.log.tables import records_from
 
     def write() -> Awaitable[int]:
         name = f"payment-{settings.node_id}-{next(writes)}" if "rising" in variants else None

@@ -14,8 +14,8 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
-from fencepost.jepsen.cluster.local import free_peer_addresses
 from fencepost.jepsen.rigs.servers import Server
+from fencepost.testing.cluster.local import free_peer_addresses
 
 KEY_BYTES = 16
 PUT_PATH = "/etcdserverpb.KV/Put"

@@ -26,8 +26,8 @@ from typing import Any
 from benchmarks import etcd
 from benchmarks.compare import LEDGER, VALUE_BYTES, count_rows
 from benchmarks.rounds import alternate, machine
-from fencepost.jepsen.cluster.local import free_peer_addresses
 from fencepost.jepsen.rigs.nodes import LocalCluster
+from fencepost.testing.cluster.local import free_peer_addresses
 
 
 def h2load(folder: Path, url: str, body: Any, requests: int, connections: int) -> float:

@@ -13,8 +13,8 @@ from importlib.util import find_spec
 from pathlib import Path
 
 from fencepost import ConfigurationError
-from fencepost.jepsen.cluster.local import free_peer_addresses, until
 from fencepost.jepsen.rigs.servers import Server, find_program
+from fencepost.testing.cluster.local import free_peer_addresses, until
 
 
 def version() -> tuple[int, ...] | None:

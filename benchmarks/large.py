@@ -21,9 +21,9 @@ from benchmarks.compare import LEDGER, count_rows
 from benchmarks.rounds import alternate, machine
 from fencepost.base.errors import FencepostError
 from fencepost.base.fsync import fdatasync
+from fencepost.base.operation_ids import new_operation_id
 from fencepost.jepsen.rigs.nodes import LocalCluster
 from fencepost.outbox.state.codec import PAYLOAD_BYTES_MAX, Command
-from fencepost.runtime.operation_ids import new_operation_id
 
 _HEAD = b'{"account":"acct-0001","cents":12345,"memo":"'
 PAYLOAD = (_HEAD + os.urandom(PAYLOAD_BYTES_MAX // 2).hex().encode())[: PAYLOAD_BYTES_MAX - 2] + b'"}'

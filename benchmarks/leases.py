@@ -37,8 +37,8 @@ from benchmarks import etcd
 from benchmarks.rounds import alternate, machine
 from benchmarks.snapshots import resident_bytes
 from fencepost import Client, Leader
-from fencepost.jepsen.cluster.local import free_peer_addresses, until
 from fencepost.jepsen.rigs.nodes import LocalCluster
+from fencepost.testing.cluster.local import free_peer_addresses, until
 
 SCOPES = 64
 HERD_CLIENTS = 50

@@ -19,10 +19,10 @@ import os
 import time
 from pathlib import Path
 
+from fencepost.base.operation_ids import new_operation_id
+from fencepost.client.api import Client
 from fencepost.outbox.requests import Wait
 from fencepost.outbox.state.codec import Command
-from fencepost.runtime.operation_ids import new_operation_id
-from fencepost.transport.client.api import Client
 from fencepost.transport.tls.credentials import Credentials
 
 WARM_UP = 50

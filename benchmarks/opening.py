@@ -22,7 +22,7 @@ from typing import Any
 
 from fencepost.raft.core.entry import Entry, EntryKind, HardState
 from fencepost.raft.core.events import Persist
-from fencepost.runtime.process.dedicated import without_collections
+from fencepost.server.process.dedicated import without_collections
 from fencepost.storage.directory.identity import DataDirectory
 from fencepost.storage.log.recovery import ALL, Window
 from fencepost.storage.log.store import FileLogStore

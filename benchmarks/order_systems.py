@@ -14,7 +14,7 @@ from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import Session, sessionmaker
 
 from fencepost import EffectContext, Ending, Node, Outbox
-from fencepost.jepsen.cluster.local import free_peer_addresses
+from fencepost.testing.cluster.local import free_peer_addresses
 
 Place = Callable[[range], Awaitable[None]]
 

@@ -26,7 +26,7 @@ import psycopg
 from fencepost.base.errors import NotFound
 from fencepost.jepsen.rigs.nodes import LocalCluster
 from fencepost.jepsen.rigs.servers import PostgresServer
-from fencepost.runtime.sources import postgres, sqlite
+from fencepost.sources import postgres, sqlite
 
 from .rounds import machine
 

@@ -32,7 +32,7 @@ from typing import Any
 import uvloop
 
 from fencepost.base.token import FencingToken
-from fencepost.jepsen.cluster.local import free_peer_addresses
+from fencepost.machines.shared_log import state_machines
 from fencepost.outbox.state.codec import Command, Dispatch, DispatchRow, Outcome, OutcomeRow, encode
 from fencepost.outbox.state.machine import OutboxMachine
 from fencepost.raft.core.configuration import Configuration
@@ -41,13 +41,13 @@ from fencepost.raft.core.level import SUPPORTED_LEVEL
 from fencepost.raft.node.apply.cluster import level_entry
 from fencepost.raft.node.apply.machines import Applier
 from fencepost.raft.node.apply.plain_log import PlainLog
-from fencepost.runtime.config.file import load
-from fencepost.runtime.machines import state_machines
-from fencepost.runtime.node import Server
-from fencepost.runtime.process.dedicated import settle_process, without_collections
-from fencepost.runtime.process.logs import configure_logging
+from fencepost.server.config.file import load
+from fencepost.server.node import Server
+from fencepost.server.process.dedicated import settle_process, without_collections
+from fencepost.server.process.logs import configure_logging
 from fencepost.storage.directory.identity import DataDirectory
 from fencepost.storage.snapshots.store import FileSnapshotStore
+from fencepost.testing.cluster.local import free_peer_addresses
 
 CLUSTER = "bench"
 FIRST_NS = 1_700_000_000_000_000_000

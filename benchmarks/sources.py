@@ -33,13 +33,13 @@ import asyncpg
 import uvloop
 from asyncpg import Connection
 
-from fencepost.jepsen.cluster.local import until
 from fencepost.jepsen.rigs.nodes import LocalCluster
 from fencepost.jepsen.rigs.servers import PostgresServer
 from fencepost.outbox.requests import Wait
 from fencepost.outbox.state.codec import Command
-from fencepost.runtime.sources.postgres import SCHEMA
-from fencepost.runtime.sources.table import STAMP_TYPES
+from fencepost.sources.postgres import SCHEMA
+from fencepost.sources.table import STAMP_TYPES
+from fencepost.testing.cluster.local import until
 
 from .job_queues import Enqueue, dbos, pgqueuer
 from .rounds import alternate, machine

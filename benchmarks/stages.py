@@ -17,6 +17,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TypeVar
 
+from fencepost.base.operation_ids import new_operation_id
 from fencepost.base.token import FencingToken
 from fencepost.outbox.requests import Answer, SubmitRequest, Wait
 from fencepost.outbox.resource import Attempt
@@ -33,8 +34,7 @@ from fencepost.raft.core.step import Raft
 from fencepost.resources.sqlite.adapter import SqliteResource
 from fencepost.resources.sqlite.effect import SqliteEffect
 from fencepost.resources.sqlite.settings import Settings as SqliteSettings
-from fencepost.runtime.operation_ids import new_operation_id
-from fencepost.runtime.process.dedicated import settle_process
+from fencepost.server.process.dedicated import settle_process
 from fencepost.transport.wire.codec import FrameType, decode_body, encode_answers, encode_message, encode_submit
 
 HEADER_BYTES = 16

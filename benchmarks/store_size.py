@@ -32,7 +32,7 @@ from typing import Any
 from benchmarks.embedded import ask
 from benchmarks.rounds import alternate, machine, spread
 from benchmarks.snapshots import peak_bytes
-from fencepost.jepsen.cluster.local import free_peer_addresses, until
+from fencepost.testing.cluster.local import free_peer_addresses, until
 
 FOUNDERS = ("n1", "n2", "n3")
 STEP_TIMEOUT_S = 1800

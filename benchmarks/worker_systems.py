@@ -19,9 +19,9 @@ import aiohttp
 
 from benchmarks.worker_handlers import POLL_S, Order
 from fencepost import Command
-from fencepost.jepsen.cluster.local import free_port, node_command, until
 from fencepost.jepsen.rigs.nodes import LocalCluster
 from fencepost.jepsen.rigs.servers import PostgresServer, Server
+from fencepost.testing.cluster.local import free_port, node_command, until
 
 HANDLERS = "benchmarks.worker_handlers"
 CALLS_AT_ONCE = 256

@@ -25,14 +25,14 @@ import click
 from ..base.errors import FencepostError, NoEndpoint, NoLeader, Outcome
 from ..base.forks import handle_signal
 from ..base.settings import did_you_mean, parse_duration
-from ..transport.client.settings import FORMATS, ClientSettings, resolve
+from ..client.settings import FORMATS, ClientSettings, resolve
 from .output import Renderer, drop_stdout
 
 if TYPE_CHECKING:
     from click.shell_completion import CompletionItem
 
     from ..api.method import Request
-    from ..transport.client.api import Client
+    from ..client.api import Client
 
 T = TypeVar("T")
 Subcommands = Mapping[str, tuple[str, str] | click.Command]
@@ -89,7 +89,7 @@ class Session:
 
     def client(self, *, timeout_s: float = CLIENT_TIMEOUT_S) -> Client:
         """A client of the cluster; ``timeout_s`` is the default of ``--timeout``, in seconds."""
-        from ..transport.client.api import Client
+        from ..client.api import Client
 
         return Client(
             self.settings.endpoints,
@@ -99,7 +99,7 @@ class Session:
         )
 
     def log_to_stderr(self, level: str, *, server: bool = False) -> None:
-        from ..runtime.process.logs import configure_logging
+        from ..server.process.logs import configure_logging
 
         level = "debug" if server and self.settings.verbose else level
         configure_logging(level, colored=self.render.colored(sys.stderr), server=server)

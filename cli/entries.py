@@ -18,6 +18,7 @@ from ..base.errors import UnknownEntry
 from ..base.token import token_json
 from ..base.values import json_or_text
 from ..leases.state import codec as coordination
+from ..machines.applying.marks import unpack
 from ..outbox.state.codec import (
     Abandon,
     Activation,
@@ -54,7 +55,6 @@ from ..raft.core.configuration import decode_configuration
 from ..raft.core.entry import Entry, EntryKind
 from ..raft.node.apply.cluster import decode_change
 from ..raft.node.apply.verdicts import Admitted, Scan, Settled
-from ..runtime.embedding.applying.marks import unpack
 from .output import token_text
 
 KIND_LENGTH_MAX = 100

@@ -12,6 +12,8 @@ from ..api.members import Membership
 from ..api.method import to_wire
 from ..api.proposals.envelope import SNAPSHOT_MAGIC, decode_envelope, proposal_in
 from ..base.errors import NotFound, SnapshotFailed, UnknownEntry
+from ..machines.applying.snapshot_head import decode_head
+from ..machines.shared_log import state_machines
 from ..outbox.state.command_state import CommandState
 from ..outbox.state.machine import OutboxMachine
 from ..raft.core.configuration import Configuration, decode_configuration
@@ -19,8 +21,6 @@ from ..raft.core.entry import Entry, EntryKind, Snapshot
 from ..raft.node.apply.machines import Applier
 from ..raft.node.apply.plain_log import PlainLog
 from ..raft.node.snapshot_format import decode_snapshot, skip
-from ..runtime.embedding.applying.snapshot_head import decode_head
-from ..runtime.machines import state_machines
 from ..storage.directory.formatting import SNAPSHOTS, Identity, is_directory
 from ..storage.directory.identity import read_identity
 from ..storage.disk import RealDisk

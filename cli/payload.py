@@ -16,7 +16,7 @@ from ..outbox.state.codec import TIME_NS_MAX, Command
 from .app import UsageProblem
 
 if TYPE_CHECKING:
-    from ..transport.client.api import Client
+    from ..client.api import Client
 
 
 def parse_json(text: str) -> Any:

@@ -6,10 +6,10 @@ import time
 
 from ..base.errors import FencepostError
 from ..base.values import suggested
+from ..client.api import Client
 from ..outbox.requests import Answer
 from ..outbox.state.codec import Command
 from ..outbox.state.record import AT_REST
-from ..transport.client.api import Client
 from .output import Renderer, Unfinished
 
 

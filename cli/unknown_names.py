@@ -17,7 +17,7 @@ from msgspec import UNSET
 
 from ..base.errors import FencepostError
 from ..base.settings import did_you_mean
-from ..transport.client.api import Client
+from ..client.api import Client
 from .app import Session, UsageProblem, in_background
 
 if TYPE_CHECKING:

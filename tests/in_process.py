@@ -6,12 +6,12 @@ from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-from fencepost.jepsen.cluster.local import free_peer_addresses
-from fencepost.runtime.config.cluster_files import client_address, node_tables
-from fencepost.runtime.config.extensions import Extensions
-from fencepost.runtime.config.file import load
-from fencepost.runtime.config.settings import NodeConfiguration
-from fencepost.runtime.node import Server
+from fencepost.server.config.cluster_files import client_address, node_tables
+from fencepost.server.config.extensions import Extensions
+from fencepost.server.config.file import load
+from fencepost.server.config.settings import NodeConfiguration
+from fencepost.server.node import Server
+from fencepost.testing.cluster.local import free_peer_addresses
 
 CALM_RAFT = '[raft]\nheartbeat = "20ms"\nelection_timeout = "30s"\n'
 """A leader that stalls for one election timeout is deposed. The timeout is therefore long, and :func:`start` begins

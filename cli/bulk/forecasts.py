@@ -13,10 +13,10 @@ from ...api.resources import BindPayloads, Candidate
 from ...base.errors import CommandInvalid, FencepostError, NotFound, OperationIdReused, all_errors
 from ...base.levels import REPLACEMENT_LEVEL
 from ...base.values import rounded
+from ...client.api import Client
 from ...outbox.state.codec import Command, digest
 from ...outbox.state.command_state import CommandState
 from ...raft.core.level import FIRST_VERSIONS, LevelTooLow
-from ...transport.client.api import Client
 from .layout import STATE_COLUMN, EarlierResult
 from .replays import Replacement
 from .report import Report

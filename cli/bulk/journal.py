@@ -25,10 +25,10 @@ from ...base.errors import ConfigurationError, NotFound
 from ...base.fsync import fsync
 from ...base.principal import PermissionDenied
 from ...base.values import dumps
+from ...client.api import Client
 from ...outbox.state.codec import digest, digest_fields
 from ...outbox.state.command_state import CommandState
 from ...outbox.state.record import TERMINAL
-from ...transport.client.api import Client
 from .rows import Row
 from .scratch import scratch_database
 from .summary import Fate, Status, Unconfirmed

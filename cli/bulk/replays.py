@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from ...client.api import submit_replacement
 from ...outbox.requests import Answer, Wait
 from ...outbox.state.codec import Command, CommandWithMetadata, Replace, encode
-from ...transport.client.api import submit_replacement
 from ..payload import ReplayingRounded
 
 

@@ -1,7 +1,7 @@
 """Bulk submission: lanes run concurrently, each in file order.
 
 The rows of a lane are handed to the client in order, and the client sends those that wait together. Its lanes must be
-strict (transport/client/lanes.py), so that it sends nothing more of a lane after a row has timed out.
+strict (client/lanes.py), so that it sends nothing more of a lane after a row has timed out.
 """
 
 from __future__ import annotations
@@ -12,10 +12,10 @@ from functools import partial
 
 from ...base.errors import CommandFailed, FencepostError
 from ...base.metadata import without_trace
+from ...client.lanes import REFUSALS
 from ...outbox.requests import Answer, Wait
 from ...outbox.state.codec import Command
 from ...outbox.state.record import TERMINAL
-from ...transport.client.lanes import REFUSALS
 from .journal import Journal, Recorded
 from .replays import OwnRepeats, Replacement
 from .rows import Refusal, Row

@@ -11,11 +11,11 @@ from functools import partial
 from itertools import starmap
 from typing import IO, Any
 
+from ...client.api import restart_timeouts, use_strict_lanes, watch_unsure_replays
 from ...outbox.requests import Answer, Wait
 from ...outbox.state.codec import Command, check_command
 from ...outbox.state.command_state import CommandState
 from ...outbox.state.record import AT_REST
-from ...transport.client.api import restart_timeouts, use_strict_lanes, watch_unsure_replays
 from ..app import CLIENT_TIMEOUT_S, Session, UsageProblem, hangup_terminates, run_async
 from ..input_files import open_source
 from ..metadata import environment_trace, metadata_option

@@ -9,8 +9,8 @@ from typing import Any, NamedTuple
 
 from ...base import errors
 from ...base.errors import CommandFailed, FencepostError, Outcome
+from ...client.lanes import REFUSALS
 from ...outbox.state.revival import replacement_in
-from ...transport.client.lanes import REFUSALS
 from ..scheduled import NotDue
 
 PROBLEMS_MAX = 1000

@@ -12,8 +12,8 @@ from ...api.status import GetStatus
 from ...base.errors import CommandInvalid, FencepostError
 from ...base.principal import PermissionDenied
 from ...base.values import parse, shown
+from ...client.api import Client
 from ...outbox.state.codec import Command
-from ...transport.client.api import Client
 from ..unknown_names import unknown_name
 from .fields import map_suggestion
 from .paths import has_field

@@ -11,13 +11,13 @@ from typing import Any
 from urllib.parse import quote
 
 from ...base.errors import CheckFailed
-from ...jepsen.cluster.local import read_log_lines
 from ...outbox.state.machine import OutboxMachine
 from ...raft.core.entry import Entry, EntryKind
 from ...resources.common.ledger.audit import read_ledger
 from ...resources.common.ledger.records import Ledger
 from ...storage.log.recovery import Recovered
 from ...storage.reader import read_log
+from ...testing.cluster.local import read_log_lines
 from .payments import JOURNAL_FILE, LEDGER_FILE, Payment
 
 

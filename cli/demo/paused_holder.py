@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import Any
 
 from ...api.scopes import GetScope
-from ...jepsen.cluster.local import node_command, read_log_lines, until
 from ...leases.state.token import ScopeToken
+from ...testing.cluster.local import node_command, read_log_lines, until
 from .proof import Assertion
 from .stage import Stage
 from .worker import SCHEMA, SCOPE, TTL_S

@@ -11,9 +11,9 @@ from typing import Any, NamedTuple
 
 from ...base import values
 from ...base.errors import FencepostError
-from ...jepsen.cluster.local import until
+from ...client.api import Client
 from ...outbox.state.codec import Command
-from ...transport.client.api import Client
+from ...testing.cluster.local import until
 
 RESOURCE = "ledger"
 LEDGER_FILE = "ledger.db"

@@ -7,11 +7,11 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from ...base.token import FencingToken
-from ...jepsen.cluster.audit import audit
-from ...jepsen.cluster.logs import committed_entries
 from ...outbox.state.command_state import CommandState
 from ...outbox.state.machine import OutboxMachine
 from ...resources.common.ledger.audit import check_ledger
+from ...testing.cluster.audit import audit
+from ...testing.cluster.logs import committed_entries
 from .evidence import Evidence, replay
 
 

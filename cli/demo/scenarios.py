@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from ...api.status import Status
 from ...base.errors import CheckFailed
-from ...jepsen.cluster.local import until
+from ...testing.cluster.local import until
 from ..output import token_text
 from . import paused_holder
 from .evidence import Evidence

@@ -15,11 +15,11 @@ from rich.table import Table
 from ...api.commands import CommandDetail, GetCommand
 from ...api.status import GetStatus, Status
 from ...base.errors import FencepostError
-from ...jepsen.cluster.local import QUESTION_TIMEOUT_S, NodeProcesses, until
-from ...jepsen.cluster.network import LocalNetwork
 from ...raft.reports import Consistency
 from ...resources.common.ledger.audit import read_ledger
 from ...resources.common.ledger.records import Refusal
+from ...testing.cluster.local import QUESTION_TIMEOUT_S, NodeProcesses, until
+from ...testing.cluster.network import LocalNetwork
 from ..app import in_background
 from ..output import token_text
 from .narrator import Narrator

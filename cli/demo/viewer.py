@@ -10,7 +10,7 @@ import threading
 from collections.abc import AsyncIterator, Callable
 from contextlib import ExitStack, asynccontextmanager, closing, suppress
 
-from ...jepsen.cluster.local import NodeProcesses, free_peer_addresses
+from ...testing.cluster.local import NodeProcesses, free_peer_addresses
 from .narrator import Narrator
 
 PAUSE_S = 4.0

@@ -10,8 +10,8 @@ import threading
 from contextlib import closing, suppress
 
 from ...base.errors import LeaseLost, StaleLeader
-from ...runtime.guards.drivers import guard
-from ...transport.client.sync import SyncClient
+from ...client.sync import SyncClient
+from ...sources.guards.drivers import guard
 
 SCOPE = "invoices"
 TTL_S = 3

@@ -20,13 +20,13 @@ from typing import IO, TYPE_CHECKING
 
 from ...base.errors import FencepostError, LeaseLost
 from ...resources.common.environment import inherited_environment
-from ...runtime.guards.tokens import VARIABLES, token_fields
+from ...sources.guards.tokens import VARIABLES, token_fields
 from . import watchdog
 from .terminal import child_stopped, offer_terminal, reclaim_terminal
 from .watchdog import EXIT_POLL_S, POLL_S, descendant_groups, has_members, now_s, signal_group
 
 if TYPE_CHECKING:
-    from ...transport.client.holder import Leader
+    from ...client.holder import Leader
 
 GRACE_SHARE = 0.75
 """The time between SIGTERM and SIGKILL, as a fraction of the lease's safety margin."""

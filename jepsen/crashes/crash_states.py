@@ -15,8 +15,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from random import Random
 
-from ..sim.files.disk import Image, SimDisk
-from ..sim.files.inodes import SECTOR_BYTES, Change, Content, Directory, Inode, Names, patched, rename
+from ...testing.virtual.files.disk import Image, SimDisk
+from ...testing.virtual.files.inodes import SECTOR_BYTES, Change, Content, Directory, Inode, Names, patched, rename
 
 MIXED = 2
 """How many random power losses are tried at each crash point."""

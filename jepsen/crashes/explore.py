@@ -8,7 +8,7 @@ from pathlib import Path
 from ...base.errors import FencepostError, StorageError
 from ...raft.core.entry import Entry, EntryKind, HardState
 from ...raft.core.events import Persist
-from ..sim.files.disk import Image, SimDisk
+from ...testing.virtual.files.disk import Image, SimDisk
 from .crash_states import crash_states
 from .judge import Known, Opened, judge, leftovers, match, opened, refusal
 from .plan import FIRST_TIME_NS, State, Write, written

@@ -17,7 +17,7 @@ from ...base.errors import FencepostError
 from ...base.token import FencingToken
 from ...raft.core.entry import Entry
 from ...storage.disk import RealDisk
-from ..sim.files.disk import Image
+from ...testing.virtual.files.disk import Image
 from ..sim.quiet import logging_to
 from .explore import Explorer, probed, write_on
 from .judge import Known, judge, judge_resource, known_after, leftovers, match, opened, refusal

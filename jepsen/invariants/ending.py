@@ -13,7 +13,7 @@ from ...raft.core.entry import Entry
 from ...storage.directory.identity import DataDirectory
 from ...storage.log.store import FileLogStore
 from ...storage.snapshots.store import FileSnapshotStore
-from ..checkers import (
+from ...testing.checkers import (
     Append,
     Fenced,
     Model,

@@ -11,7 +11,7 @@ from ...api.proposals.envelope import decode_version
 from ...base.errors import StaleLeader
 from ...outbox.resource import AttemptStatus
 from ...raft.core.entry import Entry, EntryKind
-from ..checkers import Answer, ApplyValue, CasValue, Operation, Status, identity_of
+from ...testing.checkers import Answer, ApplyValue, CasValue, Operation, Status, identity_of
 from ..sim.application import is_delivery
 from ..sim.memory_resource import MemoryStore
 from ..sim.resource import OutsideResource, ResourceCall

@@ -12,7 +12,7 @@ from ...raft.core.entry import Entry, Snapshot
 from ...raft.core.events import Actions, Event, Persist
 from ...raft.core.invariants import Summary
 from ...raft.core.messages import Message
-from ..sim.violation import Violation
+from ...testing.virtual.violation import Violation
 
 if TYPE_CHECKING:
     from ..sim.resource import OutsideResource, ResourceCall

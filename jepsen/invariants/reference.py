@@ -9,9 +9,9 @@ from __future__ import annotations
 import hashlib
 from typing import TYPE_CHECKING, Any
 
+from ...machines.shared_log import state_machines
 from ...outbox.state.machine import OutboxMachine
 from ...raft.node.apply.machines import Applier
-from ...runtime.machines import state_machines
 from ..sim.application import Application
 from ..sim.on_disk.model import DiskModel
 from ..sim.registers import Registers

@@ -7,14 +7,14 @@ from __future__ import annotations
 from typing import Any
 
 from ...base.units import MILLISECOND
+from ...client.holder import Leader
+from ...client.lease import DRIFT, LeaseState
 from ...leases.state.codec import Revoke, decode
 from ...leases.state.machine import Changed
 from ...leases.state.protocol import LeaseStatus, lease_key, session_hash
 from ...leases.state.state import Lease
 from ...leases.state.token import ScopeToken
 from ...raft.core.entry import Entry
-from ...transport.client.holder import Leader
-from ...transport.client.lease import DRIFT, LeaseState
 from ..sim.node import SimNode
 from ..sim.observer import Observer
 from ..sim.users.holders import Exchange

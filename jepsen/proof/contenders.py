@@ -9,11 +9,11 @@ from contextlib import suppress
 from ...api.cluster import UpgradeCluster
 from ...base.errors import FencepostError, LeaseLost, Outcome, StaleLeader
 from ...base.units import SECOND
+from ...client.holder import Leader
 from ...leases.state.token import ScopeToken
 from ...raft.core.level import LevelTooLow
-from ...runtime.guards.tokens import check_scope
+from ...sources.guards.tokens import check_scope
 from ...storage.backup.forced_recovery import force_recovery, recovered_configuration
-from ...transport.client.holder import Leader
 from ..invariants import Properties
 from ..invariants.outbox.stalls import StallsAreReported
 from ..invariants.outbox.waiting import BoundedWait, HonestHealth

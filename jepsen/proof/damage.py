@@ -6,7 +6,7 @@ from pathlib import Path
 
 from ...storage.log.records import SECTOR_BYTES, header_at
 from ...storage.log.segments import HEADER_BYTES, decode_segment_header
-from ..sim.files.disk import NO_LIMIT, SimDisk
+from ...testing.virtual.files.disk import NO_LIMIT, SimDisk
 from ..sim.on_disk.store import FILE, LOST_FILE
 
 

@@ -13,8 +13,8 @@ from ...raft.core.entry import Snapshot
 from ...storage.backup.files import BackupDraft, BackupFile, BackupLabel
 from ...storage.backup.forced_recovery import RecoveryPlan, force_recovery, recovered_configuration
 from ...storage.backup.restore import restore_directory, restored_configuration
+from ...testing.virtual.files.disk import SimDisk
 from ..invariants.reference import Replay
-from ..sim.files.disk import SimDisk
 from ..sim.node import DATA_DIRECTORY, peer_address
 
 if TYPE_CHECKING:

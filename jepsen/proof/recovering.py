@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from ...outbox.requests import Answer
 from ...outbox.resource import Guarantee
 from ...outbox.state.codec import Command, decode_submission
-from ..sim.clock import WALL_CLOCK_NS
+from ...testing.virtual.clock import WALL_CLOCK_NS
 from ..sim.users.jobs import Job, Kind
 from .world_setup import KEY_MARGIN_NS
 

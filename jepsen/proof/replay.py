@@ -5,7 +5,7 @@ from __future__ import annotations
 import gc
 from contextlib import nullcontext
 
-from ..sim.agenda import Endless
+from ...testing.virtual.agenda import Endless
 from .mutants import MUTANTS
 from .plan import Plan, command
 from .run import Result, Run

@@ -9,10 +9,10 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from ...base.units import MILLISECOND, SECOND
+from ...testing.virtual.violation import Violation
 from ..invariants import final_scan
 from ..sim.streams import stream
 from ..sim.users.load import Load, LoadSettings
-from ..sim.violation import Violation
 from .changes import propose_changes
 from .disaster import Disaster
 from .early_expiry import EarlyExpiry

@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING, Any
 from ...base.units import MILLISECOND, SECOND
 from ...outbox.requests import Wait
 from ...raft.core.events import Role, RoleChange
+from ...testing.virtual.files.disk import SimDisk
 from ..invariants import DiskFate, Properties, all_properties
 from ..invariants.outbox.rows import NoFalseAlarm
 from ..invariants.outbox.stalls import StallsAreReported
 from ..invariants.outbox.waiting import BoundedWait, HonestHealth
-from ..sim.files.disk import SimDisk
 from ..sim.users.clients import Client
 from ..sim.users.pipelining import PipeliningClient
 from .contenders import Contenders

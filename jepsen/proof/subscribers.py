@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 from dataclasses import dataclass
 
+from ...api.local_connection import LocalConnection
 from ...base.errors import FencepostError, NotFound
 from ...base.units import SECOND
-from ...runtime.connection import LocalConnection
-from ...runtime.embedding.calls.following import follow
-from ...runtime.embedding.calls.wakeups import Watch
+from ...embedded.following import follow
+from ...server.calls.wakeups import Watch
 from ..invariants.property import PropertyViolated
 from ..sim.application import Application
 from ..sim.node import SimNode

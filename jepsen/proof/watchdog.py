@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from types import FrameType
 
-from ..sim.agenda import Endless
+from ...testing.virtual.agenda import Endless
 
 STUCK_S = 30.0
 """After this many CPU seconds without a single event, a run counts as stuck."""

@@ -6,9 +6,9 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from ...runtime.config.cluster_files import ADMIN, TLS_FOLDER, client_address, node_tables, tls_table
+from ...server.config.cluster_files import ADMIN, TLS_FOLDER, client_address, node_tables, tls_table
+from ...testing.cluster.local import NodeProcesses, Status, free_peer_addresses, read_log_lines
 from ...transport.tls.credentials import Credentials
-from ..cluster.local import NodeProcesses, Status, free_peer_addresses, read_log_lines
 
 
 class LocalCluster(NodeProcesses):
@@ -48,8 +48,8 @@ class LocalCluster(NodeProcesses):
 
     def issue(self, name: str, *roles: str) -> Credentials:
         """Issue or replace the certificate for ``name``. The cluster must have been created with ``tls``."""
-        from ...runtime.config.certificates import Authority
-        from ...runtime.config.cluster_files import replace_files
+        from ...server.config.certificates import Authority
+        from ...server.config.cluster_files import replace_files
 
         replace_files(Authority.open(self.folder / TLS_FOLDER).issue(name, roles, ["127.0.0.1"]))
         return self.credentials_of(name)

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Self
 
 from ...base.errors import ConfigurationError
-from ..cluster.local import free_port
+from ...testing.cluster.local import free_port
 
 TIMEOUT_S = 60.0
 

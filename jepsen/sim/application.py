@@ -9,10 +9,10 @@ from typing import Any
 
 from ...api.proposals.codec import MsgpackCodec
 from ...api.proposals.envelope import Delivery, Envelope, Retention, decode_envelope, encode_envelope
+from ...machines.hosts.memory.state import EmbeddedMachine
+from ...machines.protocols import ApplyContext
 from ...outbox.state.codec import Enqueued
 from ...raft.core.entry import Entry
-from ...runtime.embedding.hosts.memory.state import EmbeddedMachine
-from ...runtime.embedding.protocols import ApplyContext
 from .enqueuing import enqueue_steps
 from .registers import Registers
 

@@ -11,7 +11,7 @@ from ...base.token import FencingToken
 from ...outbox.capabilities import Success
 from ...outbox.dispatch.calls.runtime import Completion
 from ...outbox.resource import Answered, Attempt, AttemptOutcome, AttemptStatus, Fence, Found, Guarantee
-from .loop import SimLoop
+from ...testing.virtual.loop import SimLoop
 from .resource import NO_TOKEN, OutsideResource, Request, ResourceSpec
 from .settings import tail_delay_ns
 

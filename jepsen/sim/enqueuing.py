@@ -9,11 +9,11 @@ import msgspec
 
 from ...base.errors import ProposalRejected
 from ...base.token import FencingToken
+from ...machines.applying.endings import MachineResource
+from ...machines.protocols import ApplyContext
 from ...outbox.resource import Attempt, AttemptOutcome
 from ...outbox.state.on_end import MACHINE
-from ...runtime.embedding.applying.endings import MachineResource
-from ...runtime.embedding.protocols import ApplyContext
-from ...runtime.sources.enqueue import enqueue, enqueue_cancel
+from ...sources.enqueue import enqueue, enqueue_cancel
 from .resource import ResourceSpec
 
 PAY = "pay"

@@ -6,10 +6,10 @@ from enum import Enum
 from random import Random
 from typing import TYPE_CHECKING
 
-from .agenda import Agenda
-from .clock import SimClock
-from .files.disk import SimDisk
-from .files.disk_workers import HANGS
+from ...testing.virtual.agenda import Agenda
+from ...testing.virtual.clock import SimClock
+from ...testing.virtual.files.disk import SimDisk
+from ...testing.virtual.files.disk_workers import HANGS
 from .settings import DiskSettings
 
 if TYPE_CHECKING:

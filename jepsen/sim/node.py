@@ -8,6 +8,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 from zlib import crc32
 
+from ...machines.applying.endings import FOR_EVER
 from ...outbox.dispatch.definition import Definition
 from ...outbox.state.on_end import MACHINE
 from ...raft.core.entry import Entry
@@ -16,16 +17,15 @@ from ...raft.core.invariants import summarize
 from ...raft.core.step import Raft
 from ...raft.node.apply.machines import Applier
 from ...raft.ports import Machine
-from ...runtime.assembly import WiredNode
-from ...runtime.embedding.applying.endings import FOR_EVER
-from ...runtime.ports import Ports, Settings
-from ...runtime.sources.coordinator import Source
+from ...server.assembly import WiredNode
+from ...server.ports import Ports, Settings
+from ...sources.coordinator import Source
 from ...storage.directory.identity import DataDirectory
+from ...testing.virtual.clock import SimClock
+from ...testing.virtual.files.disk_workers import DiskWorker, LogWriter, SimRunner
 from .application import Application
-from .clock import SimClock
 from .effects import QueryableClient, ResourceClient, SimRuntime
 from .enqueuing import SimMachineResource
-from .files.disk_workers import DiskWorker, LogWriter, SimRunner
 from .net.transport import SimTransport
 from .on_disk.driver import SimDriver
 from .on_disk.model import DiskModel

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from .agenda import Agenda
-from .clock import SimClock
-from .loop import SimLoop
+from ...testing.virtual.agenda import Agenda
+from ...testing.virtual.clock import SimClock
+from ...testing.virtual.loop import SimLoop
 
 
 class Process:

@@ -20,7 +20,7 @@ from ...base.token import FencingToken
 from ...outbox.capabilities import Success
 from ...outbox.dispatch.policy import ActivationPolicy, DispatchPolicy, RetryPolicy
 from ...outbox.resource import Attempt, AttemptOutcome, Found, Guarantee
-from .loop import SimLoop
+from ...testing.virtual.loop import SimLoop
 from .memory_resource import Effect, FakeResource, MemoryStore
 from .settings import ResourceSettings
 

@@ -14,8 +14,8 @@ from typing import NamedTuple, TypeVar
 from ...base.errors import ResourceUnavailable
 from ...base.units import MILLISECOND, SECOND
 from ...outbox.state.codec import Command
-from ...runtime.sources.sqlite import SCHEMA, SqliteTable
-from ...runtime.sources.table import CANCELLATION
+from ...sources.sqlite import SCHEMA, SqliteTable
+from ...sources.table import CANCELLATION
 
 T = TypeVar("T")
 

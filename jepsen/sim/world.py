@@ -24,8 +24,9 @@ from ...raft.core.events import Role, RoleChange, Transition
 from ...raft.core.level import SUPPORTED_LEVEL
 from ...raft.core.options import Options
 from ...raft.node.loop import RaftLoop
-from .agenda import Agenda, Handle, ProcessEnded
-from .clock import SimClock
+from ...testing.virtual.agenda import Agenda, Handle, ProcessEnded
+from ...testing.virtual.clock import SimClock
+from ...testing.virtual.violation import Violation
 from .host import Host, Loss
 from .members import Question
 from .net.network import Network
@@ -42,7 +43,6 @@ from .streams import stream
 from .table import Database
 from .trace import Trace
 from .users.clients import Client
-from .violation import Violation
 
 RUNAWAY = 2_000_000
 """A run fails as a message storm if one ``run_for`` or ``run_until`` exceeds this many events per virtual minute."""

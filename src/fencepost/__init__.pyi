@@ -95,54 +95,54 @@ from .outbox.status import (
 )
 from .raft.core.level import LevelTooLow as LevelTooLow, UpgradeRefused as UpgradeRefused
 from .resources.python.adapter import PythonEffect as PythonEffect, PythonResource as PythonResource
-from .runtime.application.definitions import Retry as Retry
-from .runtime.application.effects import Effect as Effect
-from .runtime.application.ending import Ending as Ending
-from .runtime.application.handle import Handle as Handle
-from .runtime.application.migrations import add_tables as add_tables
-from .runtime.application.outbox import Outbox as Outbox
-from .runtime.application.single import SingleNode as SingleNode
-from .runtime.application.worker.app import Worker as Worker
-from .runtime.config.settings import TlsSettings as TlsSettings
-from .runtime.embedding.calls.enqueued_commands import EnqueuedCommand as EnqueuedCommand
+from .application.definitions import Retry as Retry
+from .application.effects import Effect as Effect
+from .application.ending import Ending as Ending
+from .application.handle import Handle as Handle
+from .application.migrations import add_tables as add_tables
+from .application.outbox import Outbox as Outbox
+from .embedded.single import SingleNode as SingleNode
+from .application.worker.app import Worker as Worker
+from .server.config.settings import TlsSettings as TlsSettings
+from .server.calls.enqueued_commands import EnqueuedCommand as EnqueuedCommand
 from .api.proposals.codec import Codec as Codec
 from .api.proposals.envelope import ProposalRetention as ProposalRetention, Retention as Retention
-from .runtime.embedding.log.log import Log as Log
-from .runtime.embedding.node import Node as Node
-from .runtime.embedding.protocols import (
+from .embedded.log.log import Log as Log
+from .embedded.node import Node as Node
+from .machines.protocols import (
     ApplyContext as ApplyContext,
     DiskStateMachine as DiskStateMachine,
     StateMachine as StateMachine,
 )
-from .runtime.embedding.settings import NodeSettings as NodeSettings
-from .runtime.embedding.sqlite.alchemy.public import alembic_upgrade as alembic_upgrade
-from .runtime.embedding.sqlite.alchemy.public import schema_sql as schema_sql
-from .runtime.embedding.sqlite.alchemy.public import with_session as with_session
-from .runtime.embedding.sqlite.machine import SqliteMachine as SqliteMachine
-from .runtime.embedding.values import (
+from .embedded.settings import NodeSettings as NodeSettings
+from .machines.sqlite.alchemy.public import alembic_upgrade as alembic_upgrade
+from .machines.sqlite.alchemy.public import schema_sql as schema_sql
+from .machines.sqlite.alchemy.public import with_session as with_session
+from .machines.sqlite.machine import SqliteMachine as SqliteMachine
+from .server.values import (
     Applied as Applied,
     Committed as Committed,
     Leadership as Leadership,
     LogEntry as LogEntry,
     NodeStatus as NodeStatus,
 )
-from .runtime.sources.enqueue import (
+from .sources.enqueue import (
     enqueue as enqueue,
     enqueue_async as enqueue_async,
     enqueue_cancel as enqueue_cancel,
     enqueue_cancel_async as enqueue_cancel_async,
 )
-from .transport.client.api import Client as Client
-from .transport.client.backup import Backup as Backup
-from .transport.client.command import Command as Command
-from .transport.client.holder import Leader as Leader
-from .transport.client.lease import LeaseState as LeaseState
-from .transport.client.log.client import LogClient as LogClient
-from .transport.client.log.reading import Record as Record
-from .transport.client.log.sync import SyncLog as SyncLog
-from .transport.client.proposed import Proposed as Proposed
-from .transport.client.sync import SyncClient as SyncClient
-from .transport.client.sync_holder import SyncLeader as SyncLeader
+from .client.api import Client as Client
+from .client.backup import Backup as Backup
+from .client.command import Command as Command
+from .client.holder import Leader as Leader
+from .client.lease import LeaseState as LeaseState
+from .client.log.client import LogClient as LogClient
+from .client.log.reading import Record as Record
+from .client.log.sync import SyncLog as SyncLog
+from .client.proposed import Proposed as Proposed
+from .client.sync import SyncClient as SyncClient
+from .client.sync_holder import SyncLeader as SyncLeader
 from .transport.tls.credentials import Credentials as Credentials
 
 __version__: str

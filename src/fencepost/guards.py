@@ -7,7 +7,7 @@ with connection.transaction():
 
 from __future__ import annotations
 
-from .runtime.guards.drivers import guard, guard_async
-from .runtime.guards.tokens import environment_token, etcd_token, proxy_headers
+from .sources.guards.drivers import guard, guard_async
+from .sources.guards.tokens import environment_token, etcd_token, proxy_headers
 
 __all__ = ["environment_token", "etcd_token", "guard", "guard_async", "proxy_headers"]

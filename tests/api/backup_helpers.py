@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from fencepost.jepsen.sim.registers import Registers
+from fencepost.machines.shared_log import state_machines
 from fencepost.outbox.state.machine import OutboxMachine
 from fencepost.raft.node.apply.machines import Applier
-from fencepost.runtime.machines import state_machines
 
 from ..world import SimNode, World
 

@@ -83,7 +83,7 @@ def test_the_node_filters_commands_by_time_and_error(world):
 def test_every_admin_method_is_served_and_only_diagnostic_methods_default_to_stale_reads(world):
     served = {name: request.method for name, (request, _) in world.leader().router.handlers.items()}
     del served["registers.read"]
-    # A simulated node has no configuration file to reload. tests/runtime/test_reload.py covers that method.
+    # A simulated node has no configuration file to reload. tests/server/test_reload.py covers that method.
     assert {*served, "node.reload"} == {request.method.name for request in requests()}
     stale = {name for name, method in served.items() if method.consistency == "stale"}
     assert stale == {"status", "events", "machine.status"}

@@ -14,7 +14,7 @@ from fencepost.raft.node.apply.cluster import RaiseLevel, encode_change, level_e
 from fencepost.raft.node.apply.machines import Applier
 from fencepost.raft.node.apply.plain_log import PlainLog
 from fencepost.raft.node.snapshot_format import decode_snapshot, encode_snapshot
-from fencepost.runtime.ports import Settings
+from fencepost.server.ports import Settings
 from fencepost.storage.directory.identity import DataDirectory
 from fencepost.transport.peers import identities
 

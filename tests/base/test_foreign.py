@@ -13,10 +13,10 @@ import pytest
 
 from fencepost import Command, CommandInvalid, ConfigurationError, Ending, Node, Outbox, Retryable
 from fencepost.base.values import InvalidValue, encode, parse
-from fencepost.jepsen.cluster.local import free_peer_addresses
-from fencepost.transport.client.command import converted
+from fencepost.client.command import converted
+from fencepost.testing.cluster.local import free_peer_addresses
 
-from ..runtime.embedding.effects import ENDED, taking
+from ..embedded.effects import ENDED, taking
 from ..waiting import eventually_async
 
 pydantic = pytest.importorskip("pydantic")

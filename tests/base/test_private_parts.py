@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from fencepost.jepsen.cluster.local import free_peer_addresses
+from fencepost.testing.cluster.local import free_peer_addresses
 
 pytestmark = pytest.mark.slow
 

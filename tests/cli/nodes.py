@@ -14,17 +14,17 @@ import uvloop
 
 from fencepost import Command, FencepostError, Guarantee, PythonEffect, PythonResource, Retryable, SyncClient, Wait
 from fencepost.base.levels import INSTANCES_LEVEL
-from fencepost.jepsen.cluster.local import free_peer_addresses, free_port
 from fencepost.outbox.dispatch.definition import Definition
 from fencepost.outbox.dispatch.policy import RetryPolicy
 from fencepost.outbox.requests import Answer, AnswerStatus
 from fencepost.outbox.state.codec import REPLACE_HEAD, decode_submission
 from fencepost.outbox.state.replacement import decode_replace
-from fencepost.runtime.config.cluster_files import client_address, node_tables
-from fencepost.runtime.config.extensions import Extensions
-from fencepost.runtime.config.file import load
-from fencepost.runtime.instances import InstanceRecorder
-from fencepost.runtime.node import Server
+from fencepost.server.config.cluster_files import client_address, node_tables
+from fencepost.server.config.extensions import Extensions
+from fencepost.server.config.file import load
+from fencepost.server.instances import InstanceRecorder
+from fencepost.server.node import Server
+from fencepost.testing.cluster.local import free_peer_addresses, free_port
 
 from ..in_process import start
 from ..ledger import sqlite_ledger

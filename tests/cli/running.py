@@ -65,7 +65,7 @@ def environment(**more: str) -> dict[str, str]:
 def fork(*arguments: str) -> multiprocessing.Process:
     """Run the CLI in a forked process. The fork server has already imported the proxy, which saves half a second."""
     context = multiprocessing.get_context("forkserver")
-    context.set_forkserver_preload(["pytest", "httpcore", "fencepost.cli.root", "fencepost.runtime.proxy.serving"])
+    context.set_forkserver_preload(["pytest", "httpcore", "fencepost.cli.root", "fencepost.server.proxy.serving"])
     process = context.Process(target=exec, args=(f"import sys; sys.argv[1:] = {arguments!r}; {PROGRAM[-1]}", {}))
     process.start()
     return process

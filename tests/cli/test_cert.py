@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from fencepost.transport.client.settings import resolve
+from fencepost.client.settings import resolve
 
 from .running import run, run_json
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from fencepost.base.errors import ConfigurationError
-from fencepost.transport.client.settings import DEFAULT_ENDPOINTS, resolve
+from fencepost.client.settings import DEFAULT_ENDPOINTS, resolve
 
 
 def test_settings_come_from_flag_then_environment_then_context_then_file_then_default(tmp_path: Path) -> None:

@@ -8,14 +8,14 @@ from pathlib import Path
 
 import pytest
 
-import fencepost.runtime.process.dedicated
+import fencepost.server.process.dedicated
 from fencepost.base.errors import DirectoryEmpty, StorageFull
-from fencepost.runtime.config.file import load
-from fencepost.runtime.config.settings import NodeConfiguration
+from fencepost.client.settings import resolve
+from fencepost.server.config.file import load
+from fencepost.server.config.settings import NodeConfiguration
 from fencepost.storage.directory.identity import DataDirectory
-from fencepost.transport.client.settings import resolve
 
-from ..runtime.config_helpers import GOOD, LEDGER
+from ..server.config_helpers import GOOD, LEDGER
 from .running import run, run_json
 
 
@@ -29,7 +29,7 @@ def test_node_start_runs_the_node_and_takes_its_exit_code(tmp_path: Path, monkey
             raise StorageFull("no room")
         return 8
 
-    monkeypatch.setattr(fencepost.runtime.process.dedicated, "run_node", run_node)
+    monkeypatch.setattr(fencepost.server.process.dedicated, "run_node", run_node)
     config = ("node", "start", "--config", f"{tmp_path}/n1.toml")
     assert run(*config, "--set", "raft.heartbeat=20ms").exit_code == 8
     assert started[0].raft.heartbeat_ns == 20_000_000

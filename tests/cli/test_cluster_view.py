@@ -14,7 +14,7 @@ from fencepost.cli.commands.health.cluster_view import ClusterView
 from fencepost.cli.commands.health.leadership import leader_of, require_leader
 from fencepost.cli.commands.health.status_notes import size_text, warnings
 from fencepost.cli.commands.health.survey import GLANCE_S, survey
-from fencepost.transport.client.settings import ClientSettings
+from fencepost.client.settings import ClientSettings
 
 from .nodes import CLUSTER, THREE, Cluster, unused_address
 from .running import run, run_json

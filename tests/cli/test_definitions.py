@@ -5,10 +5,10 @@ from pathlib import Path
 
 import pytest
 
-from fencepost.runtime.config.definitions import make_definitions
-from fencepost.runtime.config.extensions import Extensions
-from fencepost.runtime.config.file import load
-from fencepost.runtime.config.settings import definitions_digest
+from fencepost.server.config.definitions import make_definitions
+from fencepost.server.config.extensions import Extensions
+from fencepost.server.config.file import load
+from fencepost.server.config.settings import definitions_digest
 
 from .running import run
 

@@ -11,10 +11,10 @@ from urllib.request import urlopen
 
 import pytest
 
-from fencepost.jepsen.cluster.local import free_peer_addresses, node_command
 from fencepost.jepsen.rigs.nodes import LocalCluster
-from fencepost.runtime.sources.agreement.cluster_ids import is_of_kept_directory
-from fencepost.runtime.sources.table import Owner, SourceState, Stamp
+from fencepost.sources.agreement.cluster_ids import is_of_kept_directory
+from fencepost.sources.table import Owner, SourceState, Stamp
+from fencepost.testing.cluster.local import free_peer_addresses, node_command
 
 from ..ledger import sqlite_ledger
 from ..waiting import eventually

@@ -8,7 +8,7 @@ import pytest
 
 from fencepost.base.drills import is_drill
 from fencepost.raft.core.configuration import Configuration
-from fencepost.runtime.drill import watching
+from fencepost.server.drill import watching
 from fencepost.storage.backup.restore import drill_configuration
 from fencepost.storage.directory.identity import read_identity
 from fencepost.storage.disk import RealDisk

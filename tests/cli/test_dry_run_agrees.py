@@ -21,7 +21,7 @@ from fencepost.outbox.dispatch.definition import Definition
 from fencepost.outbox.dispatch.policy import RetryPolicy
 from fencepost.outbox.state.record import TERMINAL
 from fencepost.outbox.state.revival import replaced_by
-from fencepost.runtime.config.extensions import Extensions
+from fencepost.server.config.extensions import Extensions
 
 from .nodes import Cluster
 from .running import run

@@ -11,6 +11,7 @@ import pytest
 from fencepost.api.proposals.envelope import Delivery, Envelope, encode_envelope
 from fencepost.base.token import FencingToken
 from fencepost.cli.entries import KIND_LENGTH_MAX, entry_json, summary
+from fencepost.machines.applying.marks import pack
 from fencepost.outbox.state.codec import (
     Abandon,
     Activation,
@@ -53,7 +54,6 @@ from fencepost.outbox.state.transitions import AttemptVerdict, Ruling
 from fencepost.raft.core.entry import Entry, EntryKind
 from fencepost.raft.node.apply import verdicts as v
 from fencepost.raft.node.apply.cluster import encode_change
-from fencepost.runtime.embedding.applying.marks import pack
 
 TOKEN = FencingToken(1, 3)
 SHOWN: list[tuple[OutboxEntry, str]] = [

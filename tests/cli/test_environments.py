@@ -8,10 +8,10 @@ import pytest
 
 from fencepost.base.errors import ConfigurationError
 from fencepost.cli.commands.cluster.member_file import shared_tables
-from fencepost.runtime.config.file import load
-from fencepost.transport.client.settings import resolve
+from fencepost.client.settings import resolve
+from fencepost.server.config.file import load
 
-from ..runtime.config_helpers import GOOD, LEDGER
+from ..server.config_helpers import GOOD, LEDGER
 from .running import PROGRAM, environment, run
 
 SCHEMA = "-- Zürich\nCREATE TABLE t(a)\n"

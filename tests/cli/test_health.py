@@ -15,7 +15,7 @@ from fencepost.api.method import to_wire
 from fencepost.cli.commands.health import health_notes
 from fencepost.cli.output import Renderer
 from fencepost.outbox.status import Finding, Severity
-from fencepost.runtime.http.metrics import scrape
+from fencepost.server.http.metrics import scrape
 
 from ..waiting import eventually
 from .nodes import LEDGER, THREE, Cluster

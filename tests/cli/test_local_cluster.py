@@ -9,9 +9,9 @@ import socket
 import pytest
 
 from fencepost.base.errors import ConfigurationError
-from fencepost.jepsen.cluster import local as local_cluster
-from fencepost.jepsen.cluster.local import free_peer_addresses
-from fencepost.runtime.config.cluster_files import CLIENT_PORT_OFFSET, HTTP_PORT_OFFSET
+from fencepost.server.config.cluster_files import CLIENT_PORT_OFFSET, HTTP_PORT_OFFSET
+from fencepost.testing.cluster import local as local_cluster
+from fencepost.testing.cluster.local import free_peer_addresses
 
 
 def unused_below_ephemeral() -> int:

@@ -9,8 +9,8 @@ import pytest
 
 from fencepost import ProposalAbandoned
 
-from ..runtime.embedding.notes import careless, first, propose, release, rows, three, unique
-from ..runtime.embedding.upgrades import cli
+from ..embedded.notes import careless, first, propose, release, rows, three, unique
+from ..embedded.upgrades import cli
 from ..waiting import eventually_async
 from .main_helpers import examples_of
 from .running import run

@@ -16,8 +16,8 @@ from typing import Any
 import click
 import pytest
 
-import fencepost.runtime.process.dedicated
-import fencepost.runtime.proxy.serving
+import fencepost.server.process.dedicated
+import fencepost.server.proxy.serving
 from fencepost import Command
 from fencepost.base.errors import FencepostError
 from fencepost.cli.app import FencepostCommand, FencepostGroup
@@ -25,10 +25,10 @@ from fencepost.cli.explanations import EXPLANATIONS
 from fencepost.cli.output import Renderer
 from fencepost.cli.root import fencepost as root
 from fencepost.jepsen.crashes.real import live_on
-from fencepost.runtime.config.settings import NodeConfiguration
-from fencepost.runtime.proxy.settings import ProxySettings
+from fencepost.server.config.settings import NodeConfiguration
+from fencepost.server.proxy.settings import ProxySettings
 
-from ..runtime.config_helpers import GOOD, LEDGER
+from ..server.config_helpers import GOOD, LEDGER
 from ..transport.certificates import Pki
 from . import nodes
 from .directories import make_backup, make_directory
@@ -210,18 +210,16 @@ def test_help_opens_with_two_examples_that_work(
         started.append(settings)
         return 0
 
-    monkeypatch.setattr(fencepost.runtime.process.dedicated, "run_node", run_node)
-    monkeypatch.setattr(fencepost.runtime.proxy.serving, "run_proxy", run_proxy)
+    monkeypatch.setattr(fencepost.server.process.dedicated, "run_node", run_node)
+    monkeypatch.setattr(fencepost.server.proxy.serving, "run_proxy", run_proxy)
     if path == ("worker",):
-        monkeypatch.setattr("fencepost.runtime.application.worker.serving.load_outbox", lambda target: target)
-        monkeypatch.setattr(
-            "fencepost.runtime.application.worker.serving.run_worker", lambda outbox, *_: run_node(outbox)
-        )
+        monkeypatch.setattr("fencepost.application.worker.serving.load_outbox", lambda target: target)
+        monkeypatch.setattr("fencepost.application.worker.serving.run_worker", lambda outbox, *_: run_node(outbox))
     if path == ("definitions",):
         outbox = fencepost.Outbox()
         outbox.handlers("shop", guarantee="keyed")
         outbox.effect("charge", resource="shop", payload=dict)(lambda context, order: None)
-        monkeypatch.setattr("fencepost.runtime.application.worker.serving.load_outbox", lambda target, **_: outbox)
+        monkeypatch.setattr("fencepost.application.worker.serving.load_outbox", lambda target, **_: outbox)
     examples = examples_of(path)
     assert len(examples) == 2
     for number, example in enumerate(examples):
@@ -433,7 +431,7 @@ def test_a_cli_command_imports_only_the_modules_that_it_needs() -> None:
     script = (
         "import sys; from fencepost.cli.root import fencepost; "
         "fencepost.main(['completion', 'fish'], standalone_mode=False); "
-        "heavy = ('rich', 'uvloop', 'fencepost.transport.client.api', 'fencepost.storage'); "
+        "heavy = ('rich', 'uvloop', 'fencepost.client.api', 'fencepost.storage'); "
         "print([name for name in heavy if name in sys.modules])"
     )
     found = subprocess.run(
@@ -448,7 +446,7 @@ def test_submit_starts_without_the_slow_imports(shop: Cluster) -> None:
     words = ("submit", "ledger", "credit", "{}", "--wait", "committed", "--endpoints", shop.endpoints)
     done = subprocess.run([*program, *words], env=environment(), capture_output=True, check=True, text=True, timeout=60)
     loaded = {line.rpartition("|")[2].strip() for line in done.stderr.splitlines()}
-    assert "fencepost.transport.client.api" in loaded
+    assert "fencepost.client.api" in loaded
     libraries = r"structlog|rich|uvloop|cryptography|sqlite3|csv|difflib|importlib\.metadata"
     parts = r"storage|jepsen|cli\.bulk|raft\.(node|effects|core\.events|outbox\.machine)|transport\.client\.session"
     assert [name for name in loaded if re.match(rf"({libraries}|fencepost\.({parts}))\b", name)] == []

@@ -10,12 +10,12 @@ import pytest
 
 from fencepost.base.errors import ConfigurationError
 from fencepost.cli.commands.cluster.member_file import shared_tables
-from fencepost.runtime.config.cluster_files import node_tables
-from fencepost.runtime.config.file import load
+from fencepost.server.config.cluster_files import node_tables
+from fencepost.server.config.file import load
 
 from ..in_process import running
-from ..runtime.config_helpers import GOOD, LEDGER
-from ..runtime.http.world import single_node
+from ..server.config_helpers import GOOD, LEDGER
+from ..server.http.world import single_node
 from .nodes import Cluster, unused_address
 from .running import run, run_json
 

@@ -9,7 +9,7 @@ import pytest
 
 from fencepost.base.errors import NoLeader, ResourceUnavailable, WrongCluster
 from fencepost.cli.payload import parse_time
-from fencepost.transport.client.api import Client
+from fencepost.client.api import Client
 
 from .nodes import Cluster
 from .running import error_of, run, run_json

@@ -10,9 +10,9 @@ import pytest
 
 from fencepost import Command
 from fencepost.base.errors import Busy
-from fencepost.jepsen.cluster.local import node_command, until
 from fencepost.jepsen.rigs.nodes import LocalCluster
 from fencepost.outbox.requests import Wait
+from fencepost.testing.cluster.local import node_command, until
 
 from ..end_to_end.operator_shell import HANDLER, shell
 from ..end_to_end.support import FAST, LEDGER, credit, fencepost

@@ -16,8 +16,8 @@ from hypothesis import example, given, settings
 from fencepost import Client, Command, CommandInvalid, OperationIdReused, Outbox
 from fencepost.base.values import DEPTH_MAX, dumps, parse
 from fencepost.jepsen.rigs.nodes import LocalCluster
-from tests.runtime.elections import patient_leaders
-from tests.runtime.embedding.support import counting
+from tests.embedded.support import counting
+from tests.server.elections import patient_leaders
 from tests.strategies import exact, json_texts
 
 from .running import PROGRAM, environment, run

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from fencepost.cli.root import fencepost
-from fencepost.runtime.config.cluster_files import replace_files
+from fencepost.server.config.cluster_files import replace_files
 from fencepost.storage.backup import paths
 
 from .directories import COMMITTED, make_directory

@@ -11,8 +11,8 @@ from fencepost import SqliteMachine
 from fencepost.api.credentials import CreateToken
 from fencepost.base.principal import make_token, token_hash
 
-from ..runtime.embedding.notes import SCHEMA, first, propose, write
-from ..runtime.embedding.upgrades import V1, Fleet, cli
+from ..embedded.notes import SCHEMA, first, propose, write
+from ..embedded.upgrades import V1, Fleet, cli
 from ..waiting import eventually_async
 from .running import run
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from fencepost.jepsen.cluster.local import free_peer_addresses
+from fencepost.testing.cluster.local import free_peer_addresses
 
 from ..cli.running import environment
 from ..project.tree import ROOT

@@ -6,7 +6,7 @@ import uuid
 import pytest
 
 from fencepost.jepsen.rigs.nodes import LocalCluster
-from fencepost.runtime.process.systemd import Notifier
+from fencepost.server.process.systemd import Notifier
 
 from .files import UNIT, tool
 

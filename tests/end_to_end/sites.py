@@ -10,8 +10,8 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from fencepost.jepsen.cluster.local import free_peer_addresses, node_command
-from fencepost.runtime.config.cluster_files import client_address
+from fencepost.server.config.cluster_files import client_address
+from fencepost.testing.cluster.local import free_peer_addresses, node_command
 
 from ..cli.running import environment, run
 from ..servers.postgres import pgbouncer

@@ -13,10 +13,9 @@ from typing import Any, NamedTuple
 
 from fencepost.base.errors import FencepostError
 from fencepost.cli.demo.evidence import replay
-from fencepost.jepsen.cluster.audit import audit as audit_resource
-from fencepost.jepsen.cluster.local import node_command
-from fencepost.jepsen.cluster.logs import committed_entries
+from fencepost.client.api import Client
 from fencepost.jepsen.rigs.nodes import LocalCluster
+from fencepost.machines.shared_log import state_machines
 from fencepost.outbox.requests import Answer, Wait
 from fencepost.outbox.state.codec import Command
 from fencepost.outbox.state.command_state import CommandState
@@ -25,12 +24,13 @@ from fencepost.raft.core.entry import Entry
 from fencepost.raft.node.apply.machines import Applier
 from fencepost.raft.node.apply.plain_log import PlainLog
 from fencepost.resources.common.ledger.audit import check_ledger, read_ledger
-from fencepost.runtime.machines import state_machines
 from fencepost.storage.directory.identity import DataDirectory, read_identity
 from fencepost.storage.disk import RealDisk
 from fencepost.storage.reader import read_log
 from fencepost.storage.snapshots.store import FileSnapshotStore
-from fencepost.transport.client.api import Client
+from fencepost.testing.cluster.audit import audit as audit_resource
+from fencepost.testing.cluster.local import node_command
+from fencepost.testing.cluster.logs import committed_entries
 
 from ..cli.running import environment, run
 from ..ledger import sqlite_ledger

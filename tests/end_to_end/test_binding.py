@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from fencepost.api.resources import BindPayloads, Candidate
-from fencepost.transport.client.api import Client
+from fencepost.client.api import Client
 
 from ..project.documents import blocks
 from ..project.tree import ROOT

@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from fencepost.jepsen.cluster.local import node_command
 from fencepost.jepsen.rigs.nodes import LocalCluster
+from fencepost.testing.cluster.local import node_command
 
 from ..cli.running import run
 from ..ledger import sqlite_ledger

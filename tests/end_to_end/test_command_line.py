@@ -16,7 +16,7 @@ from pathlib import Path
 
 import pytest
 
-from fencepost.jepsen.cluster.local import free_peer_addresses, node_command
+from fencepost.testing.cluster.local import free_peer_addresses, node_command
 
 from ..cli.running import environment
 from ..waiting import eventually_async

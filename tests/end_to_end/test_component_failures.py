@@ -11,9 +11,9 @@ from collections.abc import Callable
 import pytest
 
 from fencepost.base.errors import FencepostError
-from fencepost.jepsen.cluster.local import Status, node_command
 from fencepost.jepsen.rigs.nodes import LocalCluster
 from fencepost.outbox.state.codec import Command
+from fencepost.testing.cluster.local import Status, node_command
 
 from ..waiting import eventually_async
 from .support import Load, audit, credit, status_of, unfinished

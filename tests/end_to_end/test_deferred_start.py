@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from fencepost import Node, Outbox
-from fencepost.jepsen.cluster.local import free_peer_addresses
+from fencepost.testing.cluster.local import free_peer_addresses
 
 from ..waiting import eventually
 

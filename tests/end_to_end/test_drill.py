@@ -9,8 +9,8 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from fencepost.jepsen.cluster.local import node_command
-from fencepost.runtime.config.cluster_files import client_address
+from fencepost.server.config.cluster_files import client_address
+from fencepost.testing.cluster.local import node_command
 
 from ..cli.running import environment, run, run_json
 from ..servers.postgres import postgres, postgres_server  # noqa: F401 - fixtures

@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 
 from fencepost.base.errors import FencepostError
-from fencepost.jepsen.cluster.local import node_command
 from fencepost.jepsen.rigs.nodes import LocalCluster
 from fencepost.resources.common.ledger.audit import read_ledger
+from fencepost.testing.cluster.local import node_command
 
 from ..waiting import eventually_async
 from .support import CAMPAIGNS_FIRST, LEDGER, STEADY, audit, credit, unfinished

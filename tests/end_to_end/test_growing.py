@@ -7,8 +7,8 @@ from contextlib import AsyncExitStack, ExitStack
 import pytest
 
 from fencepost import FencepostError, Node, NodeSettings, SqliteMachine
-from fencepost.jepsen.cluster.local import free_peer_addresses
-from fencepost.runtime.config.cluster_files import client_address, node_tables
+from fencepost.server.config.cluster_files import client_address, node_tables
+from fencepost.testing.cluster.local import free_peer_addresses
 
 from .support import LEDGER, command, fencepost
 

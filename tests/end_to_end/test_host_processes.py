@@ -11,7 +11,7 @@ import httpx
 import pytest
 
 from fencepost import Command
-from fencepost.jepsen.cluster.local import free_peer_addresses, node_command
+from fencepost.testing.cluster.local import free_peer_addresses, node_command
 
 from ..waiting import eventually_async
 from .support import FAST, endpoints

@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 
 from fencepost.base.errors import FencepostError, Outcome
+from fencepost.client.api import Client
 from fencepost.jepsen.rigs.nodes import LocalCluster
 from fencepost.outbox.requests import Wait
 from fencepost.outbox.state.codec import Command
-from fencepost.transport.client.api import Client
 
 from .support import audit, credit, status_of
 

@@ -8,7 +8,7 @@ from contextlib import closing
 
 import pytest
 
-from fencepost.jepsen.cluster.local import node_command
+from fencepost.testing.cluster.local import node_command
 
 from ..own_network import in_own_network
 from ..waiting import eventually_async

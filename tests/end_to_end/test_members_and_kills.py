@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from fencepost.base.errors import FencepostError
+from fencepost.client.api import Client
 from fencepost.jepsen.rigs.nodes import LocalCluster
-from fencepost.transport.client.api import Client
 
 from ..waiting import eventually_async
 from .members_helpers import SMALL

@@ -12,8 +12,8 @@ from aiohttp.test_utils import TestServer as Server
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 
 from fencepost import Command, LevelTooLow, enqueue
-from fencepost.jepsen.cluster.local import free_peer_addresses
 from fencepost.jepsen.rigs.nodes import LocalCluster
+from fencepost.testing.cluster.local import free_peer_addresses
 
 from ..cli.running import run
 from ..waiting import eventually_async

@@ -7,10 +7,10 @@ import subprocess
 import pytest
 
 from fencepost import Node, NodeSettings
-from fencepost.jepsen.cluster.local import free_peer_addresses, node_command
 from fencepost.outbox.requests import Wait
 from fencepost.outbox.state.codec import Command
-from fencepost.runtime.config.cluster_files import client_address
+from fencepost.server.config.cluster_files import client_address
+from fencepost.testing.cluster.local import free_peer_addresses, node_command
 
 from ..waiting import eventually_async
 from .operator_shell import HANDLER, shell

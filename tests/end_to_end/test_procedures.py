@@ -7,8 +7,8 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from fencepost.runtime.config.certificates import describe
-from fencepost.runtime.config.cluster_files import client_address
+from fencepost.server.config.certificates import describe
+from fencepost.server.config.cluster_files import client_address
 
 from .support import LEDGER, Load, audit, command, credit, on_every_node, unfinished
 

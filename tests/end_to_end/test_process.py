@@ -8,7 +8,7 @@ from contextlib import ExitStack
 import httpx
 import pytest
 
-from fencepost.jepsen.cluster.local import node_command
+from fencepost.testing.cluster.local import node_command
 from fencepost.transport.address import parse_address
 
 from ..own_network import in_own_network
@@ -69,7 +69,7 @@ async def test_connection_flood_leaves_file_descriptors_for_the_log(make_cluster
 @pytest.mark.parametrize("reader", ["", "os.close(reader)"], ids=["stuck", "gone"])
 async def test_a_node_serves_and_stops_while_its_log_is_not_read(make_cluster, reader):
     prelude = (
-        "import os, fencepost.runtime.process.stderr as s; s.QUEUED_BYTES_MAX = 1000\n"
+        "import os, fencepost.server.process.stderr as s; s.QUEUED_BYTES_MAX = 1000\n"
         "reader, w = os.pipe(); os.dup2(w, 2)\n"
     )
     cluster, http = with_http(make_cluster, prelude + reader)

@@ -13,8 +13,8 @@ import httpx
 import pytest
 
 from fencepost import Node, NotFound, Outbox, SyncClient
-from fencepost.jepsen.cluster.local import free_peer_addresses
-from fencepost.runtime.config.cluster_files import HTTP_PORT_OFFSET, client_address
+from fencepost.server.config.cluster_files import HTTP_PORT_OFFSET, client_address
+from fencepost.testing.cluster.local import free_peer_addresses
 
 from ..project.documents import blocks
 from ..project.tree import ROOT

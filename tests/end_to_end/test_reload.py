@@ -7,7 +7,7 @@ import urllib.request
 
 import pytest
 
-from fencepost.runtime.config.cluster_files import HTTP_PORT_OFFSET, client_address
+from fencepost.server.config.cluster_files import HTTP_PORT_OFFSET, client_address
 
 from ..waiting import eventually_async
 from .support import LEDGER, Load, audit, command, credit, endless, on_every_node, share_definitions, steady

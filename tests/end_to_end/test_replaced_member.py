@@ -7,8 +7,8 @@ import shutil
 import pytest
 
 from fencepost import __version__
-from fencepost.jepsen.cluster.local import free_peer_addresses, node_command
-from fencepost.runtime.config.cluster_files import client_address
+from fencepost.server.config.cluster_files import client_address
+from fencepost.testing.cluster.local import free_peer_addresses, node_command
 
 from ..waiting import eventually_async
 from .support import LEDGER, fencepost

@@ -9,8 +9,8 @@ from contextlib import ExitStack, closing, contextmanager
 
 import pytest
 
-from fencepost.jepsen.cluster.local import free_peer_addresses, node_command
-from fencepost.runtime.config.cluster_files import client_address
+from fencepost.server.config.cluster_files import client_address
+from fencepost.testing.cluster.local import free_peer_addresses, node_command
 
 from ..cli.running import run, run_json
 from ..waiting import eventually

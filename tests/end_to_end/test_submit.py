@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from fencepost.base.errors import FencepostError
-from fencepost.jepsen.cluster.local import free_peer_addresses
 from fencepost.jepsen.rigs.nodes import LocalCluster
+from fencepost.testing.cluster.local import free_peer_addresses
 
 from ..cli.running import run
 from ..waiting import eventually_async

@@ -9,8 +9,8 @@ import pytest
 
 from fencepost import Client, Credentials, HandshakeRefused, SyncClient
 from fencepost.raft.core.messages import AppendEntries
-from fencepost.runtime.config.certificates import describe
-from fencepost.runtime.config.cluster_files import client_address, tls_table
+from fencepost.server.config.certificates import describe
+from fencepost.server.config.cluster_files import client_address, tls_table
 from fencepost.transport.address import parse_address
 from fencepost.transport.tls.contexts import Files
 from fencepost.transport.wire.codec import encode_hello, encode_message

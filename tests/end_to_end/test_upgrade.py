@@ -13,9 +13,9 @@ from contextlib import ExitStack, contextmanager
 import pytest
 
 from fencepost import __version__
-from fencepost.jepsen.cluster.local import free_peer_addresses, node_command
 from fencepost.raft.core.level import FIRST_VERSIONS, SUPPORTED_LEVEL
-from fencepost.runtime.config.cluster_files import client_address
+from fencepost.server.config.cluster_files import client_address
+from fencepost.testing.cluster.local import free_peer_addresses, node_command
 from fencepost.transport.tls.credentials import NodeCredentials
 
 from ..cli.running import run

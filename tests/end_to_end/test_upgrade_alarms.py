@@ -15,8 +15,8 @@ from pathlib import Path
 import pytest
 
 from fencepost import enqueue
-from fencepost.jepsen.cluster.local import node_command
 from fencepost.raft.core.level import SUPPORTED_LEVEL
+from fencepost.testing.cluster.local import node_command
 
 from ..deploy.files import tool
 from ..waiting import eventually_async

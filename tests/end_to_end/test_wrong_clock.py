@@ -4,7 +4,7 @@ import time
 
 import pytest
 
-from fencepost.jepsen.cluster.local import node_command
+from fencepost.testing.cluster.local import node_command
 
 from ..waiting import eventually_async
 from .support import credit, steady

@@ -20,7 +20,7 @@ from pathlib import Path
 import msgspec
 
 import fencepost
-from fencepost.jepsen.cluster.local import end_with_parent
+from fencepost.testing.cluster.local import end_with_parent
 
 CONFIGURATION = Path(sys.argv[-1])
 ACKNOWLEDGED = CONFIGURATION.with_suffix(".acknowledged")

@@ -20,13 +20,13 @@ from fencepost import (
     SyncClient,
     TransportError,
 )
-from fencepost.jepsen.cluster.local import free_peer_addresses
 from fencepost.jepsen.rigs.nodes import LocalCluster
 from fencepost.raft.core.level import LevelTooLow
-from fencepost.runtime.http.metrics import scrape
+from fencepost.server.http.metrics import scrape
+from fencepost.testing.cluster.local import free_peer_addresses
+from tests.embedded.support import counting
 from tests.project.run_benchmark import run
-from tests.runtime.elections import patient_leaders
-from tests.runtime.embedding.support import counting
+from tests.server.elections import patient_leaders
 from tests.waiting import eventually_async
 
 __all__ = ["patient_leaders"]

@@ -35,7 +35,7 @@ from fencepost import (
 )
 from fencepost.api.cluster import TransferLeader
 from fencepost.api.machine import GetMachine, MachineFindings
-from fencepost.jepsen.cluster.local import free_port
+from fencepost.testing.cluster.local import free_port
 
 from ..project.tree import ROOT
 from ..waiting import eventually_async

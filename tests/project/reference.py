@@ -18,13 +18,13 @@ from fencepost.base.settings import Setting, format_duration, format_size, setti
 from fencepost.cli.app import FencepostCommand, _remember
 from fencepost.cli.explanations import EXPLANATIONS, describe
 from fencepost.cli.root import fencepost as root
+from fencepost.client.settings import ClientSettings
 from fencepost.resources.common.on_end import OnEndSettings
 from fencepost.resources.common.registration import RetrySettings
 from fencepost.resources.registry import built_in_kinds, find_kind
-from fencepost.runtime.config import settings as config
-from fencepost.runtime.proxy.settings import ProxySettings
-from fencepost.runtime.sources.settings import KINDS as SOURCE_KINDS
-from fencepost.transport.client.settings import ClientSettings
+from fencepost.server.config import settings as config
+from fencepost.server.proxy.settings import ProxySettings
+from fencepost.sources.settings import KINDS as SOURCE_KINDS
 
 from . import facts, python_reference, state_diagram
 from .tree import ROOT

@@ -19,70 +19,70 @@ from .tree import DJANGO_APPLICATION, FOLDERS, ROOT
 
 LATE_CALLBACKS = """
 # Wiring that has no constructor to go to, because a public class is made first.
-runtime/application/single.py::_enter: self._runtime
-runtime/application/single.py::_take_over: node._before_start
-runtime/application/single.py::_take_over: node._runtime
-runtime/application/single.py::_take_over: self._outbox._take_in
-transport/client/api.py::watch_unsure_replays: client._engines.current().on_unsure_replay
-transport/client/holder.py::__aenter__: self._leader._lease.on_lost
-transport/client/sync_holder.py::__init__: self._lease.on_lost
+embedded/single.py::_enter: self._runtime
+embedded/single.py::_take_over: node._before_start
+embedded/single.py::_take_over: node._runtime
+embedded/single.py::_take_over: self._outbox._take_in
+client/api.py::watch_unsure_replays: client._engines.current().on_unsure_replay
+client/holder.py::__aenter__: self._leader._lease.on_lost
+client/sync_holder.py::__init__: self._lease.on_lost
 
 # Required arguments of `start`. These parts hold the state from which the node's loop is built, so they precede it.
-runtime/embedding/hosts/staging.py::start: self._to_outbox
+machines/hosts/staging.py::start: self._to_outbox
 storage/log/store.py::_begin: self._on_durable
 storage/log/store.py::_begin: self._on_failure
 
 # Functions that change while the object lives, for example with each request.
 api/handlers/joint_call.py::propose: self.decide
 outbox/dispatch/resource_session.py::pump: queue.withholds
-runtime/application/database/watch.py::hold: self._driver
-runtime/embedding/hosts/memory/replay_guard.py::_watch: adapter.intercept
-runtime/embedding/hosts/memory/replay_guard.py::start: self._adapter.intercept
-runtime/embedding/sqlite/writer.py::migrate: self._before
-runtime/http/commands.py::_get_when_done: call.scope[CONNECTION].on_lost
-runtime/http/commands.py::submit_command: call.scope[CONNECTION].on_lost
-runtime/http/prepared.py::_answered: connection.on_lost
+application/database/watch.py::hold: self._driver
+embedded/replay_guard.py::_watch: adapter.intercept
+embedded/replay_guard.py::start: self._adapter.intercept
+machines/sqlite/writer.py::migrate: self._before
+server/http/commands.py::_get_when_done: call.scope[CONNECTION].on_lost
+server/http/commands.py::submit_command: call.scope[CONNECTION].on_lost
+server/http/prepared.py::_answered: connection.on_lost
 storage/backup/files.py::verified_backup: volume.read
 storage/snapshots/volumes.py::attach: volume.read
 transport/http/connection.py::prepare: self.prepared
 
 # Hooks of other libraries.
 resources/sqlite/effect.py::_fetch_leniently: connection.text_factory
-runtime/application/hosts/stopping.py::stop_before_exit: module.atexit
-runtime/sources/drivers.py::_prepared: cursor.row_factory
+application/web_servers/stopping.py::stop_before_exit: module.atexit
+sources/drivers.py::_prepared: cursor.row_factory
 src/fencepost/django/management/commands/flush.py::handle: connection.ops.execute_sql_flush
 """
 QUESTIONS_OF_KIND = """
 # A node finds out what it was given, when it is made or started.
-runtime/embedding/applying/builds.py::build_of: isinstance(machine, Engine)
-runtime/embedding/applying/program.py::__init__: isinstance(machine, Engine)
-runtime/embedding/machine_codecs.py::codecs_of: getattr(machine, '_annotated_apply')
-runtime/embedding/node.py::__aenter__: in_memory
-runtime/embedding/node.py::__aenter__: isinstance(self._machine, EmbeddedMachine)
-runtime/embedding/node.py::__init__: isinstance(machine, DiskStateMachine)
-runtime/embedding/node.py::__init__: isinstance(machine, Log)
-runtime/embedding/protocols.py::takes_context: isinstance(machine, DiskStateMachine)
+machines/applying/builds.py::build_of: isinstance(machine, Engine)
+machines/applying/program.py::__init__: isinstance(machine, Engine)
+machines/machine_codecs.py::codecs_of: getattr(machine, '_annotated_apply')
+embedded/node.py::__aenter__: in_memory
+embedded/node.py::__aenter__: isinstance(self._machine, EmbeddedMachine)
+embedded/node.py::__init__: isinstance(machine, DiskStateMachine)
+embedded/node.py::__init__: isinstance(machine, Log)
+machines/protocols.py::takes_context: isinstance(machine, DiskStateMachine)
 
 # Rules that depend on whether the state outlives the process.
 raft/node/snapshots.py::take: self._applier.staging.keeps_files
-runtime/assembly.py::_gives_way: self.staging.keeps_files
-runtime/embedding/applying/snapshot_head.py::read_head: on_disk
-runtime/embedding/verdicts/gate.py::_is_settled_without_record: self._staging.keeps_files
-runtime/embedding/verdicts/standing.py::store: self._keeps_files
-runtime/embedding/verdicts/wiring.py::__init__: staging.keeps_files
-runtime/node.py::_settings: staging.keeps_files
+server/assembly.py::_gives_way: self.staging.keeps_files
+machines/applying/snapshot_head.py::read_head: on_disk
+machines/verdicts/gate.py::_is_settled_without_record: self._staging.keeps_files
+machines/verdicts/standing.py::store: self._keeps_files
+machines/verdicts/wiring.py::__init__: staging.keeps_files
+server/node.py::_settings: staging.keeps_files
 """
 PRIVATE_NAMES_THROUGH_ANY = """
 # Private parts of other libraries.
 resources/nats/connection.py::close: self.client._transport
 resources/postgres/connector.py::_set_keepalives: connection._transport
-runtime/application/database/watch.py::_descriptor: driver._transport
-runtime/embedding/sqlite/alchemy/sessions.py::_flush_in_order: work._generate_actions
+application/database/watch.py::_descriptor: driver._transport
+machines/sqlite/alchemy/sessions.py::_flush_in_order: work._generate_actions
 
 # A mark on a function, and two decorators of methods.
-runtime/embedding/applying/builds.py::_callable: target._library
-runtime/embedding/calls/owner_loop.py::call: self._owner_loop
-runtime/embedding/calls/owner_loop.py::call: self._owner_loop
+machines/applying/builds.py::_callable: target._library
+base/owner_loop.py::call: self._owner_loop
+base/owner_loop.py::call: self._owner_loop
 """
 
 KINDS = re.compile(r"\b(DiskStateMachine|SqliteMachine|Engine|Log|EmbeddedMachine|DiskApplier|DiskHost|MemoryHost)\b")

@@ -15,7 +15,7 @@ PROGRAMS_OF_THEIR_OWN = ("fencepost.cli", "fencepost.jepsen")
 HARMLESS = {
     "fencepost.base.forks._FORKING",
     "fencepost.base.forks._RESET_SIGNALS",
-    "fencepost.runtime.application.hosts.frameworks._OWN_TOOL_LOADS",
+    "fencepost.application.web_servers.frameworks._OWN_TOOL_LOADS",
 }
 
 SEARCH = """

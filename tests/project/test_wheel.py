@@ -39,7 +39,7 @@ def test_the_wheel_holds_the_modules_of_the_folders_and_nothing_else(wheel: Path
 
 def test_pytest_finds_its_plugin_in_the_wheel(wheel: Path) -> None:
     declared = zipfile.ZipFile(wheel).read(f"fencepost-{__version__}.dist-info/entry_points.txt").decode()
-    assert "[pytest11]\nfencepost = fencepost.jepsen.contracts.plugin" in declared
+    assert "[pytest11]\nfencepost = fencepost.testing.contracts.plugin" in declared
 
 
 def test_users_modules_do_not_collide_with_ours(owner: Path, tmp_path: Path) -> None:

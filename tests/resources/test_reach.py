@@ -5,11 +5,11 @@ import asyncio
 import pytest
 
 from fencepost.base.errors import ResourceUnavailable
-from fencepost.jepsen.cluster.local import free_port
 from fencepost.resources.http.adapter import HttpResource
 from fencepost.resources.http.effect import HttpEffect
 from fencepost.resources.service.adapter import ServiceEffect, ServiceResource
 from fencepost.resources.service.settings import Settings
+from fencepost.testing.cluster.local import free_port
 
 from .adapters import make_adapter
 

@@ -6,9 +6,9 @@ import pytest
 
 from fencepost.base.errors import ConfigurationError
 from fencepost.resources.common.secret_files import SecretFile, file_contents, read_secret
-from fencepost.runtime.config.definitions import make_resources, make_sources
-from fencepost.runtime.config.file import load
-from fencepost.runtime.config.settings import definitions_digest
+from fencepost.server.config.definitions import make_resources, make_sources
+from fencepost.server.config.file import load
+from fencepost.server.config.settings import definitions_digest
 
 NODE = '[cluster]\nid = "c"\n[node]\nid = "n1"\ndata_dir = "n1"\npeer = "127.0.0.1:1"\nclient = "127.0.0.1:2"\n'
 HTTP = '[resources.r]\nkind = "http"\neffects.e.path = "/e"\n'

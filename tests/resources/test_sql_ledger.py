@@ -15,7 +15,7 @@ from fencepost.resources.common.ledger.audit import check_ledger
 from fencepost.resources.common.server_url import is_malformed, place_of
 from fencepost.resources.postgres.settings import Settings
 from fencepost.resources.sqlite import connection as sqlite_connection
-from fencepost.runtime.config.definitions import check_definitions
+from fencepost.server.config.definitions import check_definitions
 
 from ..in_process import configured
 from ..servers.postgres import postgres, postgres_server

@@ -5,12 +5,12 @@ import ssl
 import pytest
 
 from fencepost import Command, ConfigurationError, ResourceUnavailable
-from fencepost.jepsen.cluster.local import free_port, node_command
 from fencepost.jepsen.rigs.nodes import LocalCluster
 from fencepost.jepsen.rigs.servers import Server
 from fencepost.resources.nats.settings import Settings as NatsSettings
 from fencepost.resources.redis.settings import Settings as RedisSettings
 from fencepost.resources.s3.settings import Settings as S3Settings
+from fencepost.testing.cluster.local import free_port, node_command
 
 from ..servers.nats import NatsServer
 from ..servers.raw import raw_server

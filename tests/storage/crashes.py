@@ -6,8 +6,8 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from fencepost.jepsen.crashes.crash_states import crash_states
-from fencepost.jepsen.sim.files.disk import SimDisk
-from fencepost.jepsen.sim.files.inodes import Directory, Inode
+from fencepost.testing.virtual.files.disk import SimDisk
+from fencepost.testing.virtual.files.inodes import Directory, Inode
 
 TORN_PER_STEP = 6
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from fencepost.jepsen.sim.files.disk import SimDisk
+from fencepost.testing.virtual.files.disk import SimDisk
 
 from .world import ROOT
 

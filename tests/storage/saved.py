@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 from pathlib import Path
 
-from fencepost.jepsen.sim.files.disk import SimDisk
 from fencepost.raft.core.configuration import Configuration
 from fencepost.raft.core.entry import Snapshot
 from fencepost.storage.backup.files import BackupDraft, BackupFile, BackupLabel, read_backup
@@ -14,6 +13,7 @@ from fencepost.storage.directory.identity import DataDirectory
 from fencepost.storage.log.recovery import Recovered
 from fencepost.storage.log.store import FileLogStore
 from fencepost.storage.snapshots.store import FileSnapshotStore, check_log_follows
+from fencepost.testing.virtual.files.disk import SimDisk
 
 from .world import ROOT, entropy, label
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from fencepost.jepsen.sim.files.disk import SimDisk
 from fencepost.storage.snapshots.store import FileSnapshotStore, admit_all
+from fencepost.testing.virtual.files.disk import SimDisk
 
 from .world import open_directory
 

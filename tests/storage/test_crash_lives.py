@@ -13,7 +13,7 @@ import pytest
 
 from fencepost.jepsen.crashes.judge import log_difference
 from fencepost.jepsen.crashes.plan import State
-from fencepost.jepsen.sim.files.disk import SimDisk
+from fencepost.testing.virtual.files.disk import SimDisk
 
 from .crashes import CrashState, crash_at_every_step
 from .random_writes import RandomWrites

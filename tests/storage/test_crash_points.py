@@ -7,9 +7,9 @@ from random import Random
 
 import pytest
 
-from fencepost.jepsen.sim.files.disk import SimDisk
 from fencepost.raft.core.entry import Entry, HardState
 from fencepost.storage.reader import read_log
+from fencepost.testing.virtual.files.disk import SimDisk
 
 from .crashes import crash_at_every_step
 from .world import ROOT, Log, entries, open_directory, open_log, opened, recover

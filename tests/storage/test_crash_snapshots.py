@@ -16,11 +16,11 @@ from random import Random
 import pytest
 
 from fencepost.base.errors import StorageCorrupt
-from fencepost.jepsen.sim.files.disk import SimDisk
 from fencepost.raft.core.entry import Entry, HardState, Snapshot
 from fencepost.storage.log.recovery import Recovered
 from fencepost.storage.log.store import FileLogStore
 from fencepost.storage.snapshots.store import FileSnapshotStore, admit_all, check_log_follows
+from fencepost.testing.virtual.files.disk import SimDisk
 
 from .crashes import CrashState, crash_at_every_step
 from .world import ROOT, Log, entries, label, label_of, open_directory, open_log

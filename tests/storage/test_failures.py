@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 
 from fencepost.base.errors import Outcome, StorageError, StorageFull
-from fencepost.jepsen.sim.files.disk import SimDisk, SimFile
 from fencepost.raft.core.entry import HardState
 from fencepost.storage.disk import RealDisk
 from fencepost.storage.log import segments
 from fencepost.storage.log.store import FileLogStore
 from fencepost.storage.reader import read_log
+from fencepost.testing.virtual.files.disk import SimDisk, SimFile
 
 from .world import FIRST, ROOT, Log, entries, open_directory, open_log, opened, recover
 

@@ -12,7 +12,6 @@ from google_crc32c import extend, value
 from fencepost.base.drills import DRILL_ORIGIN
 from fencepost.base.errors import SnapshotDamaged, SnapshotForeign, StorageCorrupt, StorageFormatUnknown
 from fencepost.base.holds import HOLD_ORIGIN
-from fencepost.jepsen.sim.files.disk import SimDisk
 from fencepost.raft.core.contents import VolumeName, encode_catalog
 from fencepost.raft.core.level import SUPPORTED_LEVEL, LevelUnsupported
 from fencepost.storage.backup.files import BackupStream, backup_contents, read_backup
@@ -21,6 +20,7 @@ from fencepost.storage.log.records import UnknownRecord, encode_record, record_a
 from fencepost.storage.log.segments import SegmentHeader, decode_segment_header, encode_segment_header
 from fencepost.storage.snapshots.files import Owner, encode_header, read_header, snapshot_name
 from fencepost.storage.statefiles import decode_state, encode_state
+from fencepost.testing.virtual.files.disk import SimDisk
 
 from . import saved
 from .world import label

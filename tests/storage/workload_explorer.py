@@ -10,8 +10,8 @@ from fencepost.jepsen.crashes.explore import PROBLEMS_KEPT, ROOT, Explorer
 from fencepost.jepsen.crashes.judge import known_after
 from fencepost.jepsen.crashes.plan import make_plan
 from fencepost.jepsen.crashes.workload import Workload, small_preallocation
-from fencepost.jepsen.sim.files.disk import Image, SimDisk
 from fencepost.jepsen.sim.quiet import logging_to
+from fencepost.testing.virtual.files.disk import Image, SimDisk
 
 
 class Explored(NamedTuple):

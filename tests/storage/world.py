@@ -14,7 +14,6 @@ from typing import Any, Protocol, cast
 import google_crc32c
 
 from fencepost.base.errors import StorageError
-from fencepost.jepsen.sim.files.disk import SimDisk
 from fencepost.raft.core.configuration import Configuration
 from fencepost.raft.core.entry import Entry, EntryKind, HardState, Snapshot
 from fencepost.raft.core.events import Persist
@@ -22,6 +21,7 @@ from fencepost.storage.directory.identity import DataDirectory
 from fencepost.storage.disk import Disk, RealDisk
 from fencepost.storage.log.recovery import Recovered
 from fencepost.storage.log.store import FileLogStore
+from fencepost.testing.virtual.files.disk import SimDisk
 
 ROOT = Path("/data/n1")
 FIRST = "log/0000000000000001.log"

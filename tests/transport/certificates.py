@@ -4,8 +4,8 @@ import ssl
 from contextlib import suppress
 
 from fencepost import Credentials
-from fencepost.runtime.config.certificates import Authority
-from fencepost.runtime.config.cluster_files import replace_files, write_new
+from fencepost.server.config.certificates import Authority
+from fencepost.server.config.cluster_files import replace_files, write_new
 from fencepost.transport.tls.contexts import Files
 from fencepost.transport.tls.node import NodeTls, never_revoked
 

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from fencepost.base.errors import FencepostError, IncarnationMismatch
+from fencepost.client.api import Client
 from fencepost.outbox.state.codec import Command
-from fencepost.transport.client.api import Client
 from fencepost.transport.listener import ClientListener
 
 from .samples import local_node

@@ -9,9 +9,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from fencepost.base.errors import FencepostError, Outcome
+from fencepost.client.api import Client
 from fencepost.outbox.requests import Answer, AnswerStatus, ProposeRequest, SubmitRequest
 from fencepost.transport import listener
-from fencepost.transport.client.api import Client
 from fencepost.transport.wire import codec
 from fencepost.transport.wire.framing import BODY_BYTES_MAX, TRUNCATED, FrameDecoder, encode_frame
 from fencepost.transport.wire.oversized import split_oversized

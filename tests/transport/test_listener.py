@@ -7,10 +7,10 @@ import asyncio
 import pytest
 
 from fencepost.base.errors import ConfigurationError
+from fencepost.client.api import Client
 from fencepost.outbox.requests import Answer, AnswerStatus, SubmitRequest
 from fencepost.transport import listener
 from fencepost.transport.acceptor import Acceptor
-from fencepost.transport.client.api import Client
 from fencepost.transport.wire import codec
 from fencepost.transport.wire.codec import Hello
 from fencepost.transport.wire.handshake import hello_of_client, hello_to_peer

@@ -8,8 +8,8 @@ import pytest
 
 from fencepost import Credentials, TlsFailed
 from fencepost.base.principal import parse_serial
-from fencepost.runtime.config.certificates import Authority
-from fencepost.runtime.config.cluster_files import replace_files
+from fencepost.server.config.certificates import Authority
+from fencepost.server.config.cluster_files import replace_files
 from fencepost.transport.tls.contexts import Files
 from fencepost.transport.tls.key_exchange import leads_to_a_curve
 from fencepost.transport.tls.node import NodeTls, never_revoked

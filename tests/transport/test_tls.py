@@ -12,8 +12,8 @@ from structlog.testing import capture_logs
 
 from fencepost import Client, Command, Credentials, HandshakeRefused, TlsFailed
 from fencepost.base.principal import Certificate
-from fencepost.runtime.config.certificates import Authority, describe
-from fencepost.runtime.config.cluster_files import replace_files
+from fencepost.server.config.certificates import Authority, describe
+from fencepost.server.config.cluster_files import replace_files
 from fencepost.transport.address import is_loopback, parse_address
 from fencepost.transport.http.port import HttpPort
 from fencepost.transport.server import HANDSHAKES_MAX

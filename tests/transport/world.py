@@ -8,9 +8,9 @@ from collections.abc import Callable
 from typing import Any, Self, cast
 
 from fencepost.base.errors import FencepostError
-from fencepost.jepsen.cluster.local import free_port
 from fencepost.outbox.requests import Answer, AnswerStatus, Connection, ProposeRequest, SubmitRequest
 from fencepost.outbox.state.codec import Command, decode_submission
+from fencepost.testing.cluster.local import free_port
 from fencepost.transport.listener import ClientListener
 
 from .samples import local_node

@@ -124,7 +124,7 @@ class Hello(msgspec.Struct, frozen=True):
     drills: bool = False
     """Whether a peer knows what a drill may not do."""
     program: bytes = b""
-    """What else a peer's state machine can do (``runtime/embedding/applying/program.py``)."""
+    """What else a peer's state machine can do (``machines/applying/program.py``)."""
     is_new: bool = False
     """Whether the sender, if it is a founder, gives up when it meets an older cluster (founders.py)."""
     forwarding_port: int = 0

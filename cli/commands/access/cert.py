@@ -12,7 +12,7 @@ import click
 from ....base.errors import CommandInvalid
 from ....base.principal import PEER, parse_roles
 from ....base.settings import parse_name
-from ....runtime.config.cluster_files import TLS_FOLDER, write_new
+from ....server.config.cluster_files import TLS_FOLDER, write_new
 from ...app import PATH, Session, UsageProblem, subcommand
 from ...output import Column, Columns
 
@@ -44,7 +44,7 @@ _hosts = click.option(
 def issue(
     session: Session, name: str, roles: tuple[str, ...], hosts: tuple[str, ...], days: int | None, folder: Path | None
 ) -> None:
-    from ....runtime.config.certificates import AUTHORITY_DAYS, CERTIFICATE_DAYS, Authority
+    from ....server.config.certificates import AUTHORITY_DAYS, CERTIFICATE_DAYS, Authority
 
     folder = folder or _default_folder(session)
     if (path := _path(folder, name)).exists():
@@ -83,8 +83,8 @@ def renew(
     finish: bool,
     folder: Path | None,
 ) -> None:
-    from ....runtime.config.certificates import AUTHORITY_DAYS, CERTIFICATE_DAYS, Authority, describe
-    from ....runtime.config.cluster_files import replace_files
+    from ....server.config.certificates import AUTHORITY_DAYS, CERTIFICATE_DAYS, Authority, describe
+    from ....server.config.cluster_files import replace_files
 
     folder = folder or _default_folder(session)
     if ("ca" in names or finish) and (names != ("ca",) or hosts):
@@ -144,7 +144,7 @@ def _path(folder: Path, name: str) -> Path:
 
 
 def _show(session: Session, paths: Iterable[Path]) -> None:
-    from ....runtime.config.certificates import describe_all
+    from ....server.config.certificates import describe_all
 
     rows = [row for path in paths for row in describe_all(path)]
     columns: Columns = (

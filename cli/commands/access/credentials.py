@@ -81,7 +81,7 @@ def revoke(session: Session, name: str) -> None:
 @folder_option
 def revoke_certificate(session: Session, certificate: str, folder: Path | None) -> None:
     if os.path.isfile(path := find_certificate(session, folder, certificate)):
-        from ....runtime.config.certificates import describe  # imported late: it needs an optional library
+        from ....server.config.certificates import describe  # imported late: it needs an optional library
 
         described = describe(path)
         if not described["roles"]:

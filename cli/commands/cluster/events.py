@@ -12,7 +12,7 @@ from ....api.cluster import Activation, Election, Events, GetEvents, NodeEvent
 from ....api.method import to_wire
 from ....api.status import Status
 from ....base.errors import FencepostError
-from ....transport.client.api import Client
+from ....client.api import Client
 from ...app import Session, subcommand
 from ...output import token_text
 from ..health.cluster_view import ClusterView, NodeView

@@ -12,7 +12,7 @@ from typing import Any
 import click
 
 from ....base.settings import parse_address, parse_name, read_file_text
-from ....runtime.config.cluster_files import (
+from ....server.config.cluster_files import (
     ADMIN,
     CLIENT_PORT_OFFSET,
     HTTP_PORT_OFFSET,
@@ -20,7 +20,7 @@ from ....runtime.config.cluster_files import (
     client_address,
     write_cluster,
 )
-from ....runtime.config.tls import exposure_warnings
+from ....server.config.tls import exposure_warnings
 from ....storage.directory.identity import read_identity
 from ....storage.disk import RealDisk
 from ....transport.address import is_wildcard

@@ -14,8 +14,8 @@ from ....api.status import GetStatus
 from ....base.errors import Busy, NotFound
 from ....base.levels import RECEIPTS_LEVEL
 from ....base.values import suggested
+from ....client.api import Client
 from ....raft.core.level import LevelTooLow
-from ....transport.client.api import Client
 from ...app import Session, subcommand
 from ...output import Column, Columns, Renderer
 from ..completers import resource_names

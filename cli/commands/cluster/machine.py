@@ -22,8 +22,8 @@ from ....api.machine import (
 from ....api.method import R, Request, to_wire
 from ....base.errors import CheckFailed, NoEndpoint, NoLeader
 from ....base.levels import VERDICTS_LEVEL
+from ....client.api import Client
 from ....outbox.health.machine import AFTER_CHANGED_RESULT, AFTER_FAILED_MIGRATION, AFTER_OVERRULED, after_split
-from ....transport.client.api import Client
 from ...app import Session, at_terminal, confirm, dry_run_option, subcommand, yes_option
 from .member import refusal_text, refused_members
 from .upgrade import ask_upgraded_leader

@@ -14,14 +14,14 @@ import click
 from ....base.errors import CheckFailed, ConfigurationError, SnapshotExists
 from ....base.settings import parse_name
 from ....base.token import FIRST_INCARNATION
+from ....machines.sqlite.pragmas import Pragmas, as_argument, parse
+from ....machines.sqlite.statements import fingerprint
+from ....machines.sqlite.transfer.backups import check_target, export, extract
+from ....machines.sqlite.transfer.importing import Import, first_contents, first_label
+from ....machines.sqlite.transfer.original import Original
+from ....machines.sqlite.transfer.room import usual_folders, work_folder, working
+from ....machines.sqlite.transfer.survey import Finding
 from ....raft.core.configuration import Configuration
-from ....runtime.embedding.sqlite.pragmas import Pragmas, as_argument, parse
-from ....runtime.embedding.sqlite.statements import fingerprint
-from ....runtime.embedding.sqlite.transfer.backups import check_target, export, extract
-from ....runtime.embedding.sqlite.transfer.importing import Import, first_contents, first_label
-from ....runtime.embedding.sqlite.transfer.original import Original
-from ....runtime.embedding.sqlite.transfer.room import usual_folders, work_folder, working
-from ....runtime.embedding.sqlite.transfer.survey import Finding
 from ....storage.backup.paths import open_backup
 from ....storage.backup.restore import NewDirectory, restored_configuration
 from ....transport.wire.history import import_origin

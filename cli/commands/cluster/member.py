@@ -26,9 +26,9 @@ from ....api.status import GetStatus, Status
 from ....base.errors import FencepostError, NotCaughtUp, OutcomeUnknown
 from ....base.settings import parse_address, parse_name
 from ....base.values import suggested
+from ....client.api import Client
 from ....raft.reports import Consistency
 from ....transport.address import is_wildcard
-from ....transport.client.api import Client
 from ...app import Session, UsageProblem, confirm, current_session, dry_run_option, subcommand, yes_option
 from ...output import Column, Columns, NotPromoted
 from ..completers import learner_names, member_names

@@ -13,9 +13,9 @@ import click
 
 from ....base.errors import ConfigurationError
 from ....base.settings import parse_address, read_file_text
-from ....runtime.config.cluster_files import CLIENT_PORT_OFFSET, client_address, node_tables, tls_like, write_new
-from ....runtime.config.file import load
-from ....runtime.config.settings import NodeConfiguration, NodeSection
+from ....server.config.cluster_files import CLIENT_PORT_OFFSET, client_address, node_tables, tls_like, write_new
+from ....server.config.file import load
+from ....server.config.settings import NodeConfiguration, NodeSection
 from ....transport.address import dialable, host_of, is_loopback, is_wildcard
 from ...app import PATH, Session, UsageProblem, subcommand
 from .member import check_new_node, members_of

@@ -14,14 +14,14 @@ from typing import IO, Any, cast
 import click
 
 from ....base.errors import ConfigurationError
-from ....runtime.embedding.sqlite.preparing import OnConnect
-from ....runtime.embedding.sqlite.transfer.backups import check_database
+from ....client.backup import Backup, backup_of, new_label
+from ....machines.sqlite.preparing import OnConnect
+from ....machines.sqlite.transfer.backups import check_database
 from ....storage.backup.files import BackupFile, BackupLabel, verified_backup
 from ....storage.backup.paths import BackupWriter, is_stream, open_backup, open_stream, sync_if_regular
 from ....storage.backup.restore import drill_configuration, restore_directory, restored_configuration
 from ....storage.disk import Disk
 from ....storage.failures import disk_errors
-from ....transport.client.backup import Backup, backup_of, new_label
 from ...app import PATH, Session, UsageProblem, subcommand, yes_option
 from ...offline import MEMBERS, committed_state, counts_of, label_json, read_contents
 from ...output import Column, Columns

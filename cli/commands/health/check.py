@@ -14,9 +14,9 @@ from ....api.remedies import with_direct_remedies
 from ....api.resources import GetFences
 from ....api.status import Status
 from ....base.errors import CheckFailed, NotFound
+from ....client.api import Client
 from ....outbox.health.nodes import LAG_ENTRIES_MAX
 from ....outbox.status import HealthState
-from ....transport.client.api import Client
 from ...app import Session, subcommand
 from ...output import Column, token_text
 from ..cluster.member import (

@@ -10,9 +10,9 @@ from ....api.members import ListMembers
 from ....api.remedies import with_direct_remedies
 from ....api.status import GetStatus
 from ....base.errors import FencepostError
+from ....client.api import Client
+from ....client.settings import ClientSettings
 from ....raft.reports import Consistency
-from ....transport.client.api import Client
-from ....transport.client.settings import ClientSettings
 from ...app import Session
 from .cluster_view import Answer, ClusterView
 
@@ -76,7 +76,7 @@ async def survey(client: Client, settings: ClientSettings, limit_s: float, *, pr
 
 async def _usual_addresses(client: Client, view: ClusterView) -> dict[str, str]:
     """Nodes learn each other's client addresses only when they connect, but the log has the peer addresses."""
-    from ....runtime.config.cluster_files import client_address
+    from ....server.config.cluster_files import client_address
 
     usual = {}
     address = next(at for at, each in view.answers.items() if each is view.newest)

@@ -14,9 +14,9 @@ from ....api.findings import stalls_in, stateless_in
 from ....api.status import GetStatus
 from ....base.errors import CheckFailed, FencepostError, NotFound, TlsFailed
 from ....base.settings import did_you_mean
+from ....client.api import Client
 from ....outbox.state.command_state import CommandState
 from ....outbox.state.record import TERMINAL
-from ....transport.client.api import Client
 from ...app import Session, UsageProblem, subcommand
 from ..cluster.member import is_responsive, members_of, refusal_text, stateless_lines
 from .leadership import leader_of, require_leader

@@ -15,10 +15,10 @@ from ....api.method import to_wire
 from ....api.sources import FindRows
 from ....base.errors import CheckFailed, CommandFailed, FencepostError, NotFound
 from ....base.values import suggested
+from ....client.api import Client
+from ....client.listing import Listing
 from ....outbox.state.command_state import CommandState
 from ....outbox.state.record import TERMINAL
-from ....transport.client.api import Client
-from ....transport.client.listing import Listing
 from ...app import Session, subcommand
 from ...output import Column, Renderer
 from ...payload import time_option

@@ -22,7 +22,7 @@ from ....api.method import to_wire
 from ....api.status import GetStatus
 from ....base import values
 from ....base.errors import CommandInvalid, OutcomeUnknown, WrongState
-from ....transport.client.api import Client
+from ....client.api import Client
 from ...app import Session, UsageProblem, confirm, dry_run_option, in_background, subcommand, yes_option
 from ...output import PARTLY_COMMITTED, Renderer
 from .command import filter_options, find_commands, list_columns

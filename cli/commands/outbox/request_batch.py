@@ -15,7 +15,7 @@ from ....api.method import to_wire
 from ....api.status import Status
 from ....base.errors import FencepostError, NotFound, Outcome, WrongState, all_errors
 from ....base.levels import MANY_LEVEL
-from ....transport.client.api import Client
+from ....client.api import Client
 
 CANCELS_AT_ONCE = 2
 """How many cancel requests run in parallel. After ``command.begin_cancel``, their order no longer matters."""

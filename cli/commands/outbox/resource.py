@@ -11,8 +11,8 @@ from ....api.method import to_wire
 from ....api.resources import ClaimResource, GetFences, PauseResource, ReleaseResource, ResumeResource
 from ....api.status import GetStatus
 from ....base.errors import CheckFailed, FencepostError
+from ....client.api import Client
 from ....outbox.status import Paused, ResourceStatus
-from ....transport.client.api import Client
 from ...app import Session, confirm, dry_run_option, subcommand, yes_option
 from ...output import Column
 from ..completers import resource_names

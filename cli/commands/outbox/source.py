@@ -10,8 +10,8 @@ import click
 
 from ....base.errors import ConfigurationError
 from ....base.settings import did_you_mean
-from ....runtime.config.file import load
-from ....runtime.sources.settings import create_table
+from ....server.config.file import load
+from ....sources.settings import create_table
 from ...app import PATH, Session, subcommand
 
 

@@ -11,12 +11,12 @@ import click
 
 from ....api.commands import GetCommand
 from ....base.errors import CommandFailed, FencepostError, OutcomeUnknown
+from ....base.operation_ids import new_operation_id
 from ....base.values import encode, json_or_text, suggested
+from ....client.api import Client
 from ....outbox.requests import Answer, Wait
 from ....outbox.state.codec import Command, check_command, with_metadata, with_trace
 from ....outbox.state.record import TERMINAL
-from ....runtime.operation_ids import new_operation_id
-from ....transport.client.api import Client
 from ...app import CLIENT_TIMEOUT_S, PATH, Session, UsageProblem, run_async, subcommand
 from ...input_files import read_payload, stdin_has_input
 from ...metadata import environment_trace, metadata_option

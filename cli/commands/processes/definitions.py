@@ -13,8 +13,8 @@ import click
 from ....base.errors import CheckFailed, ConfigurationError
 from ....base.settings import read_file_text, toml_value
 from ....resources.common.shared_settings import parse_http_url
-from ....runtime.config.cluster_files import replace_files
-from ....runtime.config.file import problems_of_definitions
+from ....server.config.cluster_files import replace_files
+from ....server.config.file import problems_of_definitions
 from ....transport.address import is_loopback
 from ...app import PATH, Session, UsageProblem, subcommand
 
@@ -61,10 +61,10 @@ def definitions(
     out: Path | None,
     check: Path | None,
 ) -> None:
-    from ....runtime.application.hosts import loading_for_a_tool
-    from ....runtime.application.shared_file import differences, tables_of, toml_lines
-    from ....runtime.application.worker.secrets import VARIABLE
-    from ....runtime.application.worker.serving import load_outbox
+    from ....application.shared_file import differences, tables_of, toml_lines
+    from ....application.web_servers import loading_for_a_tool
+    from ....application.worker.serving import load_outbox
+    from ....server.process.accepted_secrets import VARIABLE
 
     if out and check:
         raise UsageProblem("give either --out or --check")

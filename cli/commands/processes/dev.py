@@ -19,11 +19,11 @@ from ....base.errors import ConfigurationError, FencepostError
 from ....base.forks import handle_signal
 from ....base.settings import parse_address
 from ....raft.core.level import SUPPORTED_LEVEL
-from ....runtime.config.cluster_files import CLIENT_PORT_OFFSET, HTTP_PORT_OFFSET, client_address, node_tables
-from ....runtime.config.definitions import check_definitions
-from ....runtime.config.file import load
-from ....runtime.config.settings import SECTIONS, NodeConfiguration
-from ....runtime.sources.ownership import check_owner
+from ....server.config.cluster_files import CLIENT_PORT_OFFSET, HTTP_PORT_OFFSET, client_address, node_tables
+from ....server.config.definitions import check_definitions
+from ....server.config.file import load
+from ....server.config.settings import SECTIONS, NodeConfiguration
+from ....sources.ownership import check_owner
 from ....storage.directory.formatting import Identity
 from ....storage.directory.identity import ensure_identity
 from ....transport.address import is_loopback
@@ -148,7 +148,7 @@ class DevNode:
         return ConfigurationError(f"{self._definitions} cannot be used", tried=problems)
 
     async def run(self, configuration: NodeConfiguration, payload: str) -> int:
-        from ....runtime.process.dedicated import run_node
+        from ....server.process.dedicated import run_node
 
         await self._prepare_sources(configuration)
         if self._identity is not None and not self._identity.needs_permission:
@@ -182,7 +182,7 @@ class DevNode:
         return None
 
     async def _reload(self, endpoint: str) -> None:
-        from ....transport.client.api import Client
+        from ....client.api import Client
 
         render = self._session.render
         try:

@@ -83,9 +83,9 @@ def _modified(roots: list[Path]) -> dict[str, int]:
 
 def run_child(session: Session, target: str, address: str, kept: bool, announce: Callable[[], None]) -> int:
     """Run the node until a signal arrives or the parent has gone. ``kept`` is whether its directory stays."""
-    from ....runtime.application.hosts import loading_for_a_tool
-    from ....runtime.application.worker.serving import load_outbox
-    from ....runtime.embedding.node import Node
+    from ....application.web_servers import loading_for_a_tool
+    from ....application.worker.serving import load_outbox
+    from ....embedded.node import Node
 
     parent = os.getppid()
     session.log_to_stderr("warning", server=True)

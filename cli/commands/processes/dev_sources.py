@@ -8,13 +8,13 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from ....base.errors import ConfigurationError
-from ....runtime.sources.agreement.cluster_ids import DEV_CLUSTER, dev_incarnation
-from ....runtime.sources.agreement.events import LogState, NodeStarts, Why
-from ....runtime.sources.agreement.messages import Messages
-from ....runtime.sources.agreement.step import refusal
-from ....runtime.sources.ownership import read_state
-from ....runtime.sources.settings import SourceSettings, SqliteSource, create_table
-from ....runtime.sources.table import Owner
+from ....sources.agreement.cluster_ids import DEV_CLUSTER, dev_incarnation
+from ....sources.agreement.events import LogState, NodeStarts, Why
+from ....sources.agreement.messages import Messages
+from ....sources.agreement.step import refusal
+from ....sources.ownership import read_state
+from ....sources.settings import SourceSettings, SqliteSource, create_table
+from ....sources.table import Owner
 from ....storage.directory.formatting import Identity
 from ...app import Session
 

@@ -11,12 +11,12 @@ import click
 
 from ....base.errors import StorageError
 from ....base.settings import format_duration
-from ....runtime.config.definitions import check_definitions
-from ....runtime.config.file import NO_NODE, invalid, load
-from ....runtime.config.listening import Listening
-from ....runtime.config.settings import NodeConfiguration, definitions_digest
-from ....runtime.config.tls import load_tls, tls_status
-from ....runtime.process.telemetry import exporting_spans
+from ....server.config.definitions import check_definitions
+from ....server.config.file import NO_NODE, invalid, load
+from ....server.config.listening import Listening
+from ....server.config.settings import NodeConfiguration, definitions_digest
+from ....server.config.tls import load_tls, tls_status
+from ....server.process.telemetry import exporting_spans
 from ....storage.directory.formatting import IDENTITY
 from ....storage.directory.identity import create_directory
 from ....storage.reader import load_identity
@@ -75,7 +75,7 @@ def init(session: Session, path: Path, overrides: tuple[str, ...]) -> None:
 @_overrides
 @start_wait
 def start(session: Session, path: Path, overrides: tuple[str, ...], start_wait_s: float | None) -> int:
-    from ....runtime.process.dedicated import run_node
+    from ....server.process.dedicated import run_node
 
     configuration = load(path, overrides=overrides)
     return serve(session, configuration, lambda: run_node(configuration, start_wait_s=start_wait_s))

@@ -28,14 +28,14 @@ from ...app import PATH, Session, start_wait, subcommand
 @click.option("--check", is_flag=True, help="Validate the file and exit.")
 @start_wait
 async def proxy(session: Session, path: Path, check: bool, start_wait_s: float | None) -> int:
-    from ....runtime.proxy.settings import load_proxy
+    from ....server.proxy.settings import load_proxy
 
     settings = load_proxy(path, os.environ, with_secret=check)
     if check:
         session.render.line(f"{path}: ok")
         return 0
-    from ....runtime.process.starting import Patience
-    from ....runtime.proxy.serving import run_proxy
+    from ....server.process.starting import Patience
+    from ....server.proxy.serving import run_proxy
 
     session.log_to_stderr(settings.log_level, server=True)
     patience = Patience(start_wait_s)

@@ -16,7 +16,7 @@ from ..health.cluster_view import ClusterView
 from ..health.survey import survey
 
 if TYPE_CHECKING:
-    from ....transport.client.api import Client
+    from ....client.api import Client
 
 DISCOVERY_S = 5.0
 

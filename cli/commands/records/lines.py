@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 from ....api.records import APPEND_BYTES_MAX, OFFSET_MAX, Append, Appended, AppendRecords, AppendStatus
 from ....base.errors import CommandInvalid, FencepostError, OperationIdReused, Outcome
-from ....transport.client.log.sending import Sender
+from ....client.log.sending import Sender
 from ...app import Session
 from ...input_files import RECORD_CHARACTERS_MAX, TOO_LONG
 from ...output import PARTLY_COMMITTED

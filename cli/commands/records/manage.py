@@ -10,7 +10,7 @@ from ....api.records import LogInfo
 from ....base.errors import FencepostError, NotFound, Outcome, OutcomeUnknown
 from ....base.principal import PermissionDenied
 from ....base.settings import did_you_mean
-from ....transport.client.log.client import LogClient
+from ....client.log.client import LogClient
 from ...app import Session, UsageProblem, confirm, dry_run_option, subcommand, typed_again, yes_option
 from ...output import Column
 

@@ -11,9 +11,9 @@ import click
 from ....api.records import OFFSET_MAX, StoredRecord
 from ....base.errors import CommandInvalid, RecordsTruncated
 from ....base.values import dumps, suggested
-from ....transport.client.log.client import LogClient
-from ....transport.client.log.reading import Record
-from ....transport.client.log.sending import PASSING
+from ....client.log.client import LogClient
+from ....client.log.reading import Record
+from ....client.log.sending import PASSING
 from ...app import Session, UsageProblem, subcommand
 from ...output import Renderer, buffer_stdout
 from .formats import format_option, from_record

@@ -9,8 +9,8 @@ import click
 from ....api.method import to_wire
 from ....api.scopes import GetScope, ListScopes, ResignScope, Scope, WatchScope
 from ....base.errors import FencepostError, Outcome, WrongState
-from ....runtime.guards import scripts
-from ....transport.client.api import Client
+from ....client.api import Client
+from ....sources.guards import scripts
 from ...app import Session, dry_run_option, subcommand
 from ...output import Column
 

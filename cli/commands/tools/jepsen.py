@@ -12,7 +12,7 @@ from ...app import FencepostCommand, current_session
 from ...output import Column, Renderer
 
 if TYPE_CHECKING:
-    from ....jepsen.checkers import Explanation, History, Judgement
+    from ....testing.checkers import Explanation, History, Judgement
 
 EXIT_ILLEGAL, EXIT_UNKNOWN = 8, 1
 
@@ -41,7 +41,7 @@ _COLUMNS = (
 @click.option("--steps", type=click.IntRange(1), metavar="N", help="Search limit per key. Default: five million.")
 @click.pass_context
 def check(ctx: click.Context, files: tuple[str, ...], steps: int | None) -> None:
-    from ....jepsen.checkers import STEPS_MAX, check, read_history
+    from ....testing.checkers import STEPS_MAX, check, read_history
 
     session = current_session()
     render = session.render
@@ -82,7 +82,7 @@ def _row(file: str, history: History, judgement: Judgement) -> dict[str, Any]:
 
 
 def _explanation(explanation: Explanation, history: History) -> dict[str, Any]:
-    from ....jepsen.checkers import describe, lines
+    from ....testing.checkers import describe, lines
 
     def line(place: int) -> dict[str, Any]:
         return {"line": history.numbers[place], "operation": describe(history.operations[place])}

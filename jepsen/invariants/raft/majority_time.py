@@ -9,7 +9,7 @@ from ....raft.core.entry import EntryKind
 from ....raft.core.events import Persist, Role
 from ....raft.core.invariants import Summary
 from ....raft.core.quorum import quorum_value
-from ...sim.clock import WALL_CLOCK_NS
+from ....testing.virtual.clock import WALL_CLOCK_NS
 from ..ledger import Ledger
 from ..observed import ObservedNode
 from ..property import Property

@@ -7,8 +7,8 @@ from uuid import UUID
 
 from ....base.units import MILLISECOND
 from ....outbox.requests import Wait
+from ....testing.virtual.clock import WALL_CLOCK_NS
 from ...sim.application import journal_entry
-from ...sim.clock import WALL_CLOCK_NS
 from ...sim.node import SimNode
 from ...sim.resource import OutsideResource
 from ...sim.users import garbage

@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 
 from ....base.units import MILLISECOND
-from ...sim.files.disk import NO_LIMIT
+from ....testing.virtual.files.disk import NO_LIMIT
 from ..stage import Stage
 from .kind import kind, lasting, number, one_of, target_node
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from random import Random
 
 from ....base.units import MILLISECOND
-from ....runtime.embedding.hosts.lag import LAG_TIMEOUTS
+from ....machines.hosts.lag import LAG_TIMEOUTS
 from ...sim.application import journal_entry
 from ...sim.on_disk.rows import REJECTED
 from ...sim.on_disk.store import set_back

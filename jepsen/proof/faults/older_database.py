@@ -12,7 +12,7 @@ from ....outbox.resource import Guarantee
 from ....outbox.state.command_state import CommandState
 from ....outbox.state.loss_table import EFFECT_LOST, LossStatus, Lost
 from ....outbox.state.record import TERMINAL, CommandRecord
-from ....runtime.sources.rows import note_of_source
+from ....sources.rows import note_of_source
 from ...invariants.outbox.losses import missing_effects, row_of
 from ...invariants.outbox.rows import reports_disagreement
 from ...sim.table import SOURCE, Database

@@ -7,9 +7,9 @@ from functools import partial
 from ....base.units import SECOND
 from ....outbox.requests import Wait
 from ....outbox.resource import Guarantee
+from ....testing.virtual.files.disk import SimDisk
 from ...invariants import final_scan
 from ...invariants.outbox.rows import reports_disagreement
-from ...sim.files.disk import SimDisk
 from ...sim.table import Database
 from ...sim.users.load import Load, LoadSettings
 from ...sim.world import World

@@ -7,7 +7,7 @@ from ....base.units import SECOND
 from ....outbox.resource import Attempt, Guarantee
 from ....outbox.state.codec import Command, Dispatch, DispatchRow, Outcome, OutcomeRow, digest
 from ....outbox.state.transitions import AttemptVerdict
-from ...sim.clock import WALL_CLOCK_NS
+from ....testing.virtual.clock import WALL_CLOCK_NS
 from ...sim.resource import OutsideResource
 from .past import Disk, Log, Past, initial_state
 

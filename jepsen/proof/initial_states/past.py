@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from ....base.token import FencingToken
 from ....base.units import MILLISECOND, SECOND
+from ....machines.shared_log import state_machines
 from ....outbox.resource import Attempt
 from ....outbox.state.codec import Activation, OutboxEntry, encode
 from ....outbox.state.machine import OutboxMachine
@@ -15,11 +16,10 @@ from ....raft.core.configuration import Configuration, encode_configuration
 from ....raft.core.entry import Entry, EntryKind, HardState, Snapshot
 from ....raft.core.events import Persist
 from ....raft.node.apply.machines import Applier
-from ....runtime.machines import state_machines
 from ....storage.directory.identity import DataDirectory
 from ....storage.log.store import FileLogStore
 from ....storage.snapshots.store import FileSnapshotStore
-from ...sim.clock import WALL_CLOCK_NS
+from ....testing.virtual.clock import WALL_CLOCK_NS
 from ...sim.node import CLUSTER_ID, DATA_DIRECTORY
 from ...sim.resource import OutsideResource, Request
 from ...sim.world import World

@@ -6,13 +6,13 @@ Each bug shows only after an operator's request, a restore or an unusual client 
 from __future__ import annotations
 
 from ....api.proposals import envelope
+from ....client.uncertainty import after_unknown
+from ....machines.hosts.memory.state import EmbeddedMachine
 from ....outbox.dispatch import policy
 from ....outbox.dispatch.choosing.queue import DispatchQueue
 from ....outbox.service.submissions import ClientService
 from ....outbox.state import earlier_levels, uncertainty
 from ....outbox.state.uncertainty import IncarnationStart
-from ....runtime.embedding.hosts.memory.state import EmbeddedMachine
-from ....transport.client.uncertainty import after_unknown
 from .mutant import mutants_of
 
 _mutant = mutants_of("answers")

@@ -5,8 +5,8 @@ The histories that expose them are in ``rigs/proof/histories.py``.
 
 from __future__ import annotations
 
-from ...checkers import Append, Fenced, Register, fence_properties, settling
-from ...checkers.search import _Search
+from ....testing.checkers import Append, Fenced, Register, fence_properties, settling
+from ....testing.checkers.search import _Search
 from .mutant import mutants_of
 
 _mutant = mutants_of("checkers")

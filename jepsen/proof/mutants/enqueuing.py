@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
+from ....machines.applying import endings, snapshot_head
+from ....machines.applying.applier import ProposalApplier
+from ....machines.hosts.disk.state import DiskState
 from ....outbox.dispatch.dispatcher import Dispatcher
 from ....outbox.dispatch.follow_ups import FollowUps
 from ....outbox.state import enqueued
-from ....runtime.embedding.applying import endings, snapshot_head
-from ....runtime.embedding.applying.applier import ProposalApplier
-from ....runtime.embedding.hosts.disk.state import DiskState
 from .mutant import mutants_of
 
 _mutant = mutants_of("machines")

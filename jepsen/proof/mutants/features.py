@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from ....api.handlers.commands import CommandCalls
+from ....client.engine import Engine
 from ....outbox.dispatch.choosing import interruptions
 from ....outbox.dispatch.choosing.breaker import Breakers
 from ....outbox.dispatch.choosing.queue import DispatchQueue
@@ -15,9 +16,8 @@ from ....outbox.health.progress import ResourceProgress, WaitSearch
 from ....outbox.service.admission import Admission
 from ....outbox.state import operator_requests
 from ....outbox.state.backlog import Backlog
-from ....runtime.sources.relay import Relay
-from ....runtime.sources.window import Window
-from ....transport.client.engine import Engine
+from ....sources.relay import Relay
+from ....sources.window import Window
 from .mutant import mutants_of
 
 _mutant = mutants_of("effects")

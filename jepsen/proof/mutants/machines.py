@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
+from ....machines.applying.applier import ProposalApplier
+from ....machines.hosts.disk.state import DiskState
+from ....machines.hosts.staging import Staging
+from ....machines.verdicts.checker import Checker
+from ....machines.verdicts.gate import ProgramGate
 from ....raft.core import install_snapshot, snapshot
-from ....runtime.embedding.applying.applier import ProposalApplier
-from ....runtime.embedding.hosts.disk.state import DiskState
-from ....runtime.embedding.hosts.staging import Staging
-from ....runtime.embedding.verdicts.checker import Checker
-from ....runtime.embedding.verdicts.gate import ProgramGate
 from .mutant import mutants_of
 
 _mutant = mutants_of("machines")

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
+from ....client.lease import Lease
+from ....client.session import Session
 from ....leases.service.keeper import LeaseKeeper
 from ....leases.service.quorum import Quorum
 from ....leases.state import machine
 from ....leases.state.machine import CoordinationMachine
-from ....runtime.guards.tokens import check_scope
-from ....transport.client.lease import Lease
-from ....transport.client.session import Session
+from ....sources.guards.tokens import check_scope
 from .mutant import mutants_of
 
 _mutant = mutants_of("scopes")

@@ -7,13 +7,13 @@ from ....outbox.dispatch.ledger_check import LedgerCheck
 from ....outbox.dispatch.tenure import Tenure
 from ....outbox.state import follow_ups, losses
 from ....outbox.state.receipt import Receipt
-from ....runtime.sources.agreement import comparison, stamps, step
-from ....runtime.sources.agreement.exchange import Exchange
-from ....runtime.sources.agreement.gate import AgreementGate
-from ....runtime.sources.agreement.repairs import RepairCalls
-from ....runtime.sources.agreement.row_check import RowCheck
-from ....runtime.sources.endings import EndingKeeper
-from ....runtime.sources.kept import KeptRows
+from ....sources.agreement import comparison, stamps, step
+from ....sources.agreement.exchange import Exchange
+from ....sources.agreement.gate import AgreementGate
+from ....sources.agreement.repairs import RepairCalls
+from ....sources.agreement.row_check import RowCheck
+from ....sources.endings import EndingKeeper
+from ....sources.kept import KeptRows
 from .mutant import mutants_of
 
 _mutant = mutants_of("outbox")

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ....runtime.history import HistoryKeeper
+from ....server.history import HistoryKeeper
 from ....storage.backup import restore
 from ....transport.wire import codec
 from ....transport.wire.framing import FrameDecoder

@@ -7,7 +7,7 @@ from contextlib import suppress
 from functools import partial
 from itertools import count
 
-from ...cluster.local import until
+from ....testing.cluster.local import until
 from ..store.programs import WITHIN_S, Programs, Unanswered
 from ..store.runner import Workload
 from .program import TIMEOUT_S

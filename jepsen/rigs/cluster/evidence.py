@@ -21,7 +21,7 @@ from ....resources.common.ledger.records import Ledger
 from ....storage.directory.identity import read_identity
 from ....storage.disk import RealDisk
 from ....storage.reader import read_log
-from ...cluster.logs import committed_entries
+from ....testing.cluster.logs import committed_entries
 from ..ledgers import postgres as postgres_audit
 from ..nodes import LocalCluster
 from .keyed_api import read_calls

@@ -13,7 +13,7 @@ from ....outbox.state.codec import digest
 from ....outbox.state.command_state import CommandState
 from ....outbox.state.record import CommandRecord
 from ....resources.common.ledger.audit import check_ledger
-from ...cluster.audit import compare_commands, compare_effects, compare_results
+from ....testing.cluster.audit import compare_commands, compare_effects, compare_results
 from ...invariants.outbox.calls import effects_of
 from ...invariants.outbox.effects import FirstResult
 from ...invariants.outbox.fence import MarkDurable, TokenElected

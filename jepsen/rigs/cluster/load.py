@@ -6,9 +6,9 @@ import asyncio
 import time
 from collections.abc import AsyncIterator, Callable, Sequence
 
+from ....client.api import Client
 from ....outbox.requests import Answer
 from ....outbox.state.codec import Command
-from ....transport.client.api import Client
 
 PASSES_MAX = 5
 

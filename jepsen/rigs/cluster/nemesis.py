@@ -14,9 +14,9 @@ from typing import Any
 
 from ....base.errors import CheckFailed, FencepostError
 from ....base.token import FencingToken
-from ....transport.client.api import Client
-from ...cluster.local import until
-from ...cluster.network import LocalNetwork
+from ....client.api import Client
+from ....testing.cluster.local import until
+from ....testing.cluster.network import LocalNetwork
 from ..nodes import LocalCluster
 from ..servers import Server
 from .evidence import FenceSample, database_fence, file_fence

@@ -1,6 +1,6 @@
 """Faults for real node processes. Each is a program that a node runs before it starts.
 
-tests/end_to_end/test_outbox_run.py and tests/runtime/sources/test_faults.py start clusters with them.
+tests/end_to_end/test_outbox_run.py and tests/sources/test_faults.py start clusters with them.
 """
 
 from __future__ import annotations

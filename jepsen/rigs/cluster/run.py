@@ -14,8 +14,8 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from ....raft.core.entry import EntryKind
-from ...cluster.local import node_command
-from ...cluster.network import LocalNetwork
+from ....testing.cluster.local import node_command
+from ....testing.cluster.network import LocalNetwork
 from ..nodes import LocalCluster
 from ..servers import PostgresServer
 from .api_server import ApiServer

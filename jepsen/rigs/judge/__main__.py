@@ -16,7 +16,7 @@ from concurrent.futures import FIRST_COMPLETED, Future, ProcessPoolExecutor, wai
 from multiprocessing import get_context
 from pathlib import Path
 
-from ...cluster.local import end_with_parent
+from ....testing.cluster.local import end_with_parent
 from .databases import PRIMARIES
 from .processes import Product, Stuck
 from .rules import Violation

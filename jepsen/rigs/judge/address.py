@@ -10,7 +10,7 @@ from concurrent.futures import Future
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
-from ...cluster.local import free_port
+from ....testing.cluster.local import free_port
 from ..servers import PostgresServer, Server, find_program
 
 _POOLER = """

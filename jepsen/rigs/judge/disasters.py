@@ -13,7 +13,7 @@ from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
-from ....runtime.config.cluster_files import client_address
+from ....server.config.cluster_files import client_address
 from .dangers import Backup, Dangers, unmet
 from .forms import Cluster
 from .incidents import burst

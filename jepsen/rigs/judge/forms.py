@@ -9,8 +9,8 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-from ....runtime.config.cluster_files import client_address
-from ...cluster.local import free_peer_addresses
+from ....server.config.cluster_files import client_address
+from ....testing.cluster.local import free_peer_addresses
 from ..servers import Nginx, reachable
 from .processes import Processes
 from .rules import STALL_AFTER_S

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import signal
 
-from ....transport.client.sync import SyncClient
+from ....client.sync import SyncClient
 from .databases import Postgres
 from .forms import Cluster
 from .providers import BUSY, FAILS_AFTER, FAILS_BEFORE, Trouble

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from ....runtime.embedding.log import queries, tables
-from ....runtime.embedding.log.log import Log
-from ....transport.client.log import sending
+from ....client.log import sending
+from ....embedded.log import queries, tables
+from ....embedded.log.log import Log
 from ...proof.mutants.mutant import Mutant, mutants_of
 from .rules import History
 from .simulated import run

@@ -12,11 +12,11 @@ from pathlib import Path
 from typing import Any, cast
 
 from ....base.errors import CheckFailed
-from ....transport.client.log.client import LogClient
-from ....transport.client.log.reading import Record
-from ....transport.client.log.sync import SyncLog
-from ....transport.client.sync import SyncClient
-from ...cluster.local import until
+from ....client.log.client import LogClient
+from ....client.log.reading import Record
+from ....client.log.sync import SyncLog
+from ....client.sync import SyncClient
+from ....testing.cluster.local import until
 from ..store.nemesis import Nemesis
 from ..store.programs import NODES, WITHIN_S, Programs
 from ..store.runner import Outcome, running

@@ -15,11 +15,11 @@ from typing import Any, cast
 from ....base.errors import FencepostError
 from ....base.logs import redirect
 from ....base.units import SECOND
-from ....runtime.embedding.log.log import Log
-from ...embedded.cluster import Cluster
-from ...embedded.network import NodeResolver
-from ...embedded.simulator import running_simulator, simulate
-from ...sim.net.sockets import Socket
+from ....embedded.log.log import Log
+from ....testing.embedded.cluster import Cluster
+from ....testing.embedded.network import NodeResolver
+from ....testing.embedded.simulator import running_simulator, simulate
+from ....testing.virtual.sockets import Socket
 from ..store.runner import Outcome
 from .rules import History
 from .users import ROAMING, Users

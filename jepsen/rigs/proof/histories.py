@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Any
 
 from ....base.token import FencingToken
-from ...checkers import (
+from ....testing.checkers import (
     Append,
     ApplyValue,
     CasValue,

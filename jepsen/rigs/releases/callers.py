@@ -6,7 +6,7 @@ import asyncio
 from uuid import UUID
 
 from ....base.errors import FencepostError, Outcome
-from ...sim.violation import Violation
+from ....testing.virtual.violation import Violation
 from .fleet import TICK_S, WITHIN_S, Fleet
 from .program import POISON_CENTS, SHAKY_CENTS
 from .rules import CHANGED_NOTHING, NOT_REPLAYED, SKIPPED, Payment, Read, glance

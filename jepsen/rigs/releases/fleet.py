@@ -18,7 +18,7 @@ from typing import Any, TypeVar
 from ....api.findings import LAGS
 from ....base.errors import FencepostError
 from ....raft.core.events import Role
-from ...embedded.cluster import Cluster
+from ....testing.embedded.cluster import Cluster
 from .majorities import Majorities, Voter
 from .rules import CAUSES, FLIPPED, Flaws, History, State
 

@@ -8,7 +8,7 @@ from contextlib import suppress
 from functools import partial
 
 from ....base.errors import FencepostError
-from ...sim.violation import Violation
+from ....testing.virtual.violation import Violation
 from .callers import Callers
 from .fleet import WITHIN_S, Fleet
 from .program import FIRED, SET

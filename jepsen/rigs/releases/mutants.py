@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from ....runtime.embedding.applying.applier import ProposalApplier
-from ....runtime.embedding.applying.trials import run_trial
-from ....runtime.embedding.hosts.staging import Staging
-from ....runtime.embedding.sqlite.recording import replay
-from ....runtime.embedding.verdicts.checker import Checker
-from ....runtime.embedding.verdicts.decide import _on_tie, decide
-from ....runtime.embedding.verdicts.gate import ProgramGate
-from ....runtime.embedding.verdicts.rejoining import Rejoining
-from ....runtime.embedding.verdicts.repair import Repair
-from ....runtime.embedding.verdicts.scans import Scans
-from ....runtime.embedding.verdicts.sequencer import Sequencer
+from ....machines.applying.applier import ProposalApplier
+from ....machines.applying.trials import run_trial
+from ....machines.hosts.staging import Staging
+from ....machines.sqlite.recording import replay
+from ....machines.verdicts.checker import Checker
+from ....machines.verdicts.decide import _on_tie, decide
+from ....machines.verdicts.gate import ProgramGate
+from ....machines.verdicts.rejoining import Rejoining
+from ....machines.verdicts.repair import Repair
+from ....machines.verdicts.scans import Scans
+from ....machines.verdicts.sequencer import Sequencer
 from ...proof.mutants.mutant import Mutant, mutants_of
 from .rules import History
 from .run import problem_in

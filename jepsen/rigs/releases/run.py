@@ -16,10 +16,10 @@ from unittest.mock import patch
 
 from ....api.proposals.envelope import Retention
 from ....base.units import SECOND
-from ....runtime.embedding.verdicts import scans
-from ...embedded.simulator import simulate
+from ....machines.verdicts import scans
+from ....testing.embedded.simulator import simulate
+from ....testing.virtual.violation import Violation
 from ...sim.quiet import logging_to
-from ...sim.violation import Violation
 from .callers import Callers
 from .fleet import Fleet
 from .leading import LeaderStory

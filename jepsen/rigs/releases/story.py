@@ -10,7 +10,7 @@ from functools import partial
 from typing import Any
 
 from ....base.errors import FencepostError, StorageError
-from ...sim.violation import Violation
+from ....testing.virtual.violation import Violation
 from .callers import Callers
 from .fleet import TICK_S, WITHIN_S, Fleet, Traits
 from .rules import ALTERED, DIFFERING

@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Any
 
 from ....base.errors import CheckFailed
-from ...cluster.local import until
+from ....testing.cluster.local import until
 from . import store
 from .clients import KEYS, Clients
 from .nemesis import Nemesis

@@ -10,7 +10,7 @@ from itertools import count
 from typing import Any
 
 from ....base.errors import CheckFailed
-from ...cluster.local import until
+from ....testing.cluster.local import until
 from .programs import WITHIN_S, Programs, Unanswered
 from .runner import Workload
 from .store import TIMEOUT_S, UNITS

@@ -13,8 +13,8 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 
 from ....base.errors import CheckFailed
-from ...cluster.local import until
-from ...cluster.network import LocalNetwork
+from ....testing.cluster.local import until
+from ....testing.cluster.network import LocalNetwork
 from .programs import WITHIN_S, Programs
 
 

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from ....base.errors import CheckFailed
-from ...cluster.local import POLL_S, Status, free_peer_addresses
+from ....testing.cluster.local import POLL_S, Status, free_peer_addresses
 from ..nodes import LocalCluster
 from ..servers import child_command
 

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from ....base.errors import CheckFailed
-from ...cluster.network import LocalNetwork
+from ....testing.cluster.network import LocalNetwork
 from .nemesis import Nemesis
 from .programs import WITHIN_S, Programs, Unanswered
 

@@ -7,9 +7,9 @@ from random import Random
 
 from ....base.errors import FrameInvalid
 from ....raft.core.messages import Message
+from ....testing.virtual.violation import Violation
 from ....transport.wire.codec import decode_body, encode_message
 from ....transport.wire.framing import BODY_BYTES_MAX, FrameDecoder
-from ..violation import Violation
 
 
 def round_trip(message: Message) -> Message:

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from ....raft.core.messages import Message
-from ..loop import SimLoop
+from ....testing.virtual.loop import SimLoop
 
 if TYPE_CHECKING:
     from .bytestream import ByteStream

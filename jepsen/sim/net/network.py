@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING
 
 from ....base.errors import FrameInvalid
 from ....raft.core.messages import Message
+from ....testing.virtual.agenda import Handle
+from ....testing.virtual.loop import SimLoop
 from ....transport.wire.codec import encode_message
-from ..agenda import Handle
-from ..loop import SimLoop
 from ..settings import NetworkSettings, tail_delay_ns
 from .bytestream import ByteStream, damaged, round_trip
 from .dialling import Dialling

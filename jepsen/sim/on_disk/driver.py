@@ -16,15 +16,15 @@ from ....api.proposals.envelope import decode_result
 from ....base.errors import NotLeader
 from ....base.principal import READ
 from ....base.replies import Reply
+from ....machines.applying.applier import Executed
+from ....machines.applying.program import Policy
+from ....machines.hosts.disk.host import DiskHost
+from ....machines.hosts.disk.state import DiskApplier, DiskState
+from ....machines.hosts.interface import Answer
+from ....machines.hosts.staging import Staging
 from ....raft.core.entry import Entry
 from ....raft.core.events import Role
 from ....raft.reports import Consistency, Read
-from ....runtime.embedding.applying.applier import Executed
-from ....runtime.embedding.applying.program import Policy
-from ....runtime.embedding.hosts.disk.host import DiskHost
-from ....runtime.embedding.hosts.disk.state import DiskApplier, DiskState
-from ....runtime.embedding.hosts.interface import Answer
-from ....runtime.embedding.hosts.staging import Staging
 from ..application import FOR_REGISTERS, TEXT, is_delivery
 from ..registers import Register
 from .model import DiskModel

@@ -6,10 +6,10 @@ from collections.abc import Callable, Iterable, Sequence
 from itertools import chain
 from typing import Any
 
+from ....machines.applying.applier import ProposalApplier
+from ....machines.applying.snapshot_head import DiskHead, Position, read_head, write_head
 from ....outbox.state.codec import Enqueued
 from ....raft.core.entry import Entry
-from ....runtime.embedding.applying.applier import ProposalApplier
-from ....runtime.embedding.applying.snapshot_head import DiskHead, Position, read_head, write_head
 from ..application import FOR_REGISTERS, TEXT
 from ..registers import Registers
 from .rows import Row, Rows, decode_rows, encode_rows, enveloped

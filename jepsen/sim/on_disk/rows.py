@@ -11,8 +11,8 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from ....base.errors import ProposalRejected
+from ....machines.protocols import ApplyContext
 from ....raft.core.entry import Entry
-from ....runtime.embedding.protocols import ApplyContext
 from ..application import FOR_REGISTERS, journal_entry
 from ..enqueuing import enqueue_steps
 from ..registers import Registers

@@ -13,9 +13,9 @@ from zlib import crc32
 
 import msgspec
 
-from ....runtime.embedding.protocols import DiskStateMachine
-from ..files.disk import SimDisk
-from ..files.inodes import Inode
+from ....machines.protocols import DiskStateMachine
+from ....testing.virtual.files.disk import SimDisk
+from ....testing.virtual.files.inodes import Inode
 from .rows import Row, Rows, decode_rows, encode_rows
 
 FILE = Path("/state.rows")

@@ -13,10 +13,10 @@ from ....base.backoff import backoff
 from ....base.errors import FencepostError, NotLeader, OutcomeUnknown
 from ....base.errors import Outcome as OutcomeOf
 from ....base.units import MILLISECOND, SECOND
+from ....client.uncertainty import after_unknown
 from ....outbox.requests import Answer, AnswerStatus, ProposeRequest, SubmitRequest, Wait
 from ....outbox.state.codec import Command, encode
 from ....outbox.state.command_state import CommandState
-from ....transport.client.uncertainty import after_unknown
 from ....transport.wire.codec import ErrorBody, error_of
 from ..node import SimNode, node_at
 from ..streams import stream

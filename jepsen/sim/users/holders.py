@@ -10,13 +10,13 @@ from typing import Any, TypeVar
 import msgspec
 
 from ....base.errors import FencepostError, NoEndpoint, NoLeader
+from ....client.api import TTL_S
+from ....client.holder import Campaign
+from ....client.lease import lease_options
+from ....client.search import SILENT_SWEEPS, SWEEP_S
+from ....client.session import Session
+from ....testing.virtual.clock import SimClock
 from ....transport.backoff import SystemRandomness
-from ....transport.client.api import TTL_S
-from ....transport.client.holder import Campaign
-from ....transport.client.lease import lease_options
-from ....transport.client.search import SILENT_SWEEPS, SWEEP_S
-from ....transport.client.session import Session
-from ..clock import SimClock
 from ..node import CLUSTER_ID, SimNode
 from ..process import Process
 from ..streams import stream

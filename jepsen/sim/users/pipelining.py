@@ -13,15 +13,15 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from ....base.units import MILLISECOND
+from ....client.engine import Engine
+from ....client.link import ClientOptions
+from ....client.search import SWEEP_S
 from ....outbox.requests import Wait
 from ....outbox.state.codec import Command, encode
-from ....transport.client.engine import Engine
-from ....transport.client.link import ClientOptions
-from ....transport.client.search import SWEEP_S
+from ....testing.virtual.clock import SimClock
+from ....testing.virtual.loop import SimLoop
+from ....testing.virtual.sockets import Socket
 from ....transport.listener import ClientConnection, ClientListener
-from ..clock import SimClock
-from ..loop import SimLoop
-from ..net.sockets import Socket
 from ..node import CLUSTER_ID, client_address, node_at
 from ..streams import stream
 

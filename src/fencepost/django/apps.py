@@ -6,7 +6,7 @@ from django.apps import AppConfig
 from django.conf import settings
 from django.db.models.signals import post_migrate, pre_migrate
 
-from ..runtime.application import hosts
+from ..application import web_servers as hosts
 from .syncdb import create_tables
 
 

@@ -4,7 +4,7 @@ from typing import Any
 
 from django.db import migrations
 
-from ..runtime.application.migrations import DIALECTS, statements
+from ..application.migrations import DIALECTS, statements
 
 
 class AddTables(migrations.RunSQL):  # type: ignore[misc]  # Django has no types.

@@ -11,7 +11,7 @@ from django.db import connections
 from django.db.migrations.loader import MigrationLoader
 from django.db.models.signals import post_migrate
 
-from ..runtime.application.migrations import TABLES
+from ..application.migrations import TABLES
 from .operations import AddTables
 
 

@@ -9,7 +9,7 @@ from typing import NamedTuple
 from fencepost.cli.demo.narrator import Narrator
 from fencepost.cli.demo.run import run
 from fencepost.cli.output import Renderer
-from fencepost.jepsen.cluster.local import node_command
+from fencepost.testing.cluster.local import node_command
 
 from ..running import environment
 

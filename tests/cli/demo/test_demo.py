@@ -17,9 +17,9 @@ from fencepost.base.errors import CheckFailed
 from fencepost.base.token import FencingToken
 from fencepost.cli.demo.evidence import Evidence, replay
 from fencepost.cli.demo.proof import Assertion, prove
-from fencepost.jepsen.cluster.logs import committed_entries, committed_index
 from fencepost.raft.core.entry import Entry, HardState
 from fencepost.storage.log.recovery import Recovered
+from fencepost.testing.cluster.logs import committed_entries, committed_index
 
 from .playing import Run, play, processes_left, run_command
 

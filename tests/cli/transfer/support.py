@@ -11,8 +11,8 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 
 from fencepost import ApplyContext, SqliteMachine
+from fencepost.machines.sqlite.transfer.importing import first_contents, first_label
 from fencepost.raft.core.configuration import Configuration
-from fencepost.runtime.embedding.sqlite.transfer.importing import first_contents, first_label
 from fencepost.storage.backup.files import BackupLabel
 from fencepost.storage.backup.paths import BackupWriter
 from fencepost.testing import Cluster

@@ -9,8 +9,8 @@ from contextlib import nullcontext
 
 import pytest
 
-from fencepost.runtime.embedding.sqlite.transfer import backups
-from fencepost.runtime.embedding.sqlite.transfer.integrity import DAMAGE_LISTED_MAX
+from fencepost.machines.sqlite.transfer import backups
+from fencepost.machines.sqlite.transfer.integrity import DAMAGE_LISTED_MAX
 
 from ...project.tree import ROOT
 from ..running import error_of, run

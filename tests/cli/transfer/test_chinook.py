@@ -16,8 +16,8 @@ from sqlalchemy import create_engine, event
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
-from fencepost.jepsen.cluster.local import free_peer_addresses
-from fencepost.runtime.config.cluster_files import client_address
+from fencepost.server.config.cluster_files import client_address
+from fencepost.testing.cluster.local import free_peer_addresses
 
 from ...end_to_end.support import fencepost
 from ...waiting import eventually_async

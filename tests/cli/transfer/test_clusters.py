@@ -11,9 +11,9 @@ import pytest
 
 from fencepost import ConfigurationError
 from fencepost.base.errors import StateMismatch
-from fencepost.runtime.embedding.sqlite import scan
+from fencepost.machines.sqlite import scan
 
-from ...runtime.embedding.sqlite.support import opened, slices, written
+from ...machines.sqlite.support import opened, slices, written
 from ...waiting import eventually_async
 from .support import (
     NUMBERS,

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from fencepost.base.errors import DirectoryLocked
-from fencepost.runtime.embedding.sqlite.transfer import importing
-from fencepost.runtime.embedding.sqlite.transfer.original import Original
+from fencepost.machines.sqlite.transfer import importing
+from fencepost.machines.sqlite.transfer.original import Original
 from fencepost.storage.backup.restore import WORK
 
 from .support import (

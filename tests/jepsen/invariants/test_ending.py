@@ -15,10 +15,10 @@ from fencepost.jepsen.invariants.raft.reads import Reads
 from fencepost.jepsen.sim.registers import append, cas
 from fencepost.jepsen.sim.users.jobs import Fate, Kind
 from fencepost.jepsen.sim.users.load import Load, LoadSettings
-from fencepost.jepsen.sim.violation import Violation
 from fencepost.jepsen.sim.world import World
 from fencepost.raft.core.entry import HardState
 from fencepost.raft.core.options import Options
+from fencepost.testing.virtual.violation import Violation
 
 from .scene import MILLISECOND, RESOURCES, Scene, run_until_idle, scene
 

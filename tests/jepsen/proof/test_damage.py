@@ -5,9 +5,9 @@ from __future__ import annotations
 from pathlib import Path
 
 from fencepost.jepsen.proof.damage import rot_somewhere
-from fencepost.jepsen.sim.files.disk import SimDisk
 from fencepost.storage.log.records import RecordType, encode_record, salt_seed
 from fencepost.storage.log.segments import HEADER_BYTES, SegmentHeader, encode_segment_header
+from fencepost.testing.virtual.files.disk import SimDisk
 
 
 def test_rot_spares_the_last_record_of_a_recycled_segment() -> None:

@@ -5,7 +5,7 @@ import pytest
 from fencepost.jepsen.proof.replay import run_plan
 from fencepost.jepsen.proof.schedule import SHORT, plan_of
 from fencepost.jepsen.proof.watchdog import watchdog
-from fencepost.jepsen.sim.agenda import Endless
+from fencepost.testing.virtual.agenda import Endless
 
 
 @pytest.mark.slow

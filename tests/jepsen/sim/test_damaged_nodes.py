@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from fencepost.base.errors import StorageCorrupt
-from fencepost.jepsen.sim.files.disk import NO_LIMIT
 from fencepost.jepsen.sim.world import World
+from fencepost.testing.virtual.files.disk import NO_LIMIT
 
 from .observers import SECOND, running_world
 

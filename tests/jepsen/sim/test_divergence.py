@@ -10,9 +10,9 @@ import pytest
 from fencepost.base.errors import StateDiverged
 from fencepost.jepsen.sim.node import POINT_ENTRIES, SimNode
 from fencepost.jepsen.sim.users.jobs import Fate
-from fencepost.jepsen.sim.violation import Violation
 from fencepost.jepsen.sim.world import World
 from fencepost.raft.core.entry import Entry
+from fencepost.testing.virtual.violation import Violation
 
 from .observers import MILLISECOND, SECOND, running_world
 

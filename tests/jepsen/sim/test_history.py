@@ -7,7 +7,7 @@ import pytest
 from fencepost.jepsen.sim.node import DATA_DIRECTORY, peer_address
 from fencepost.jepsen.sim.world import World
 from fencepost.raft.core.configuration import Change, ChangeKind
-from fencepost.runtime.http.metrics import scrape
+from fencepost.server.http.metrics import scrape
 from fencepost.storage.backup.forced_recovery import force_recovery, recovered_configuration
 
 from .observers import SECOND, running_world

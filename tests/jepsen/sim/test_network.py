@@ -10,11 +10,11 @@ import pytest
 from fencepost.base.errors import FrameInvalid
 from fencepost.jepsen.sim.net.bytestream import ByteStream, damaged
 from fencepost.jepsen.sim.settings import NetworkSettings
-from fencepost.jepsen.sim.violation import Violation
 from fencepost.jepsen.sim.world import World
 from fencepost.raft.core.entry import Entry
 from fencepost.raft.core.messages import AppendEntries, AppendEntriesResponse, Message, PreVote
 from fencepost.raft.core.options import Options
+from fencepost.testing.virtual.violation import Violation
 from fencepost.transport.wire.codec import encode_message
 
 from .observers import MILLISECOND, SECOND, Watcher, running_world

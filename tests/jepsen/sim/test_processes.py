@@ -9,11 +9,11 @@ import pytest
 
 from fencepost.jepsen.sim.observer import Observer
 from fencepost.jepsen.sim.resource import ResourceCall, ResourceSpec
-from fencepost.jepsen.sim.violation import Violation
 from fencepost.jepsen.sim.world import World
 from fencepost.outbox.resource import Guarantee
 from fencepost.raft.core.events import Actions, Event, Propose
 from fencepost.raft.core.invariants import Summary
+from fencepost.testing.virtual.violation import Violation
 
 from .observers import MILLISECOND, SECOND, running_world
 

@@ -7,8 +7,8 @@ from structlog.testing import capture_logs
 
 from fencepost.base.errors import AcknowledgedLost
 from fencepost.jepsen.sim.settings import NetworkSettings
-from fencepost.jepsen.sim.violation import Violation
 from fencepost.jepsen.sim.world import World
+from fencepost.testing.virtual.violation import Violation
 
 from .observers import MILLISECOND, SECOND, running_world
 

@@ -3,7 +3,6 @@
 import pytest
 
 from fencepost.base.errors import CheckFailed
-from fencepost.jepsen.cluster.network import LocalNetwork
 from fencepost.jepsen.rigs.cluster.preludes import (
     DISK_FORGETS_IDS,
     DISK_NEVER_INSTALLS,
@@ -11,6 +10,7 @@ from fencepost.jepsen.rigs.cluster.preludes import (
     NEVER_SCANS,
 )
 from fencepost.jepsen.rigs.store.run import run, run_careless, run_control
+from fencepost.testing.cluster.network import LocalNetwork
 
 pytestmark = [pytest.mark.slow, pytest.mark.servers]
 

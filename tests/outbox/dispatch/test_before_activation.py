@@ -9,10 +9,10 @@ from fencepost import Command, ConfigurationError, ResourceUnavailable, Wait
 from fencepost.jepsen.rigs.nodes import LocalCluster
 from fencepost.outbox.dispatch.policy import ActivationPolicy
 from fencepost.resources.common.activation_command import ActivationCommand
-from fencepost.runtime.config.definitions import check_definitions
-from fencepost.runtime.config.settings import definitions_digest
+from fencepost.server.config.definitions import check_definitions
+from fencepost.server.config.settings import definitions_digest
 
-from ...runtime.config_helpers import GOOD, read
+from ...server.config_helpers import GOOD, read
 from ...waiting import eventually_async
 from ...world import ResourceSpec, World
 from .activation_helpers import activation

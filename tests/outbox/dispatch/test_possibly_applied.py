@@ -7,7 +7,7 @@ from fencepost.jepsen.sim import node as sim_node
 from fencepost.outbox.handlers import Permanent
 from fencepost.outbox.requests import Wait
 from fencepost.outbox.resource import Guarantee
-from fencepost.runtime.ports import Settings
+from fencepost.server.ports import Settings
 
 from ...world import ONE, ResourceSpec, World
 from .operator_requests_helpers import executed, failing, unanswered

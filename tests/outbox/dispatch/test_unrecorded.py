@@ -13,7 +13,7 @@ from fencepost.outbox.resource import Found, Guarantee
 from fencepost.outbox.state.codec import Command, encode
 from fencepost.outbox.state.state import EVENTS_KEPT
 from fencepost.raft.node.loop import RaftLoop
-from fencepost.runtime.ports import Settings
+from fencepost.server.ports import Settings
 from fencepost.storage.backup.forced_recovery import force_recovery, recovered_configuration
 
 from ...raft.node.gated_resource import GatedResource

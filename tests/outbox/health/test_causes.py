@@ -8,8 +8,8 @@ from ...project.tree import ROOT
 MAKERS = (
     *ROOT.glob("outbox/health/*.py"),
     ROOT / "api/findings.py",
-    ROOT / "runtime/drill/permits.py",
-    ROOT / "runtime/hold/state.py",
+    ROOT / "server/drill/permits.py",
+    ROOT / "server/hold/state.py",
 )
 OTHER_WORDS = {"resource", "source", "node", "days", "h", "s", "behind", "has", "have", "leader", "failed", "fencepost"}
 """The one-word texts of those modules that are not causes."""

@@ -10,7 +10,7 @@ from fencepost.base.units import SECOND
 from fencepost.outbox.health.facts import Facts, MemberFacts, NodeFacts
 from fencepost.outbox.health.findings import assess
 from fencepost.raft.core.messages import MachineDigest, NodeReport, StateDigest
-from fencepost.runtime.node_watch import REPORT_LIFE_NS
+from fencepost.server.node_watch import REPORT_LIFE_NS
 
 from ...world import World
 

@@ -15,7 +15,7 @@ from fencepost.outbox.state.machine import OutboxMachine
 from fencepost.outbox.state.on_end import ENDINGS, MACHINE, OnEndInLane
 from fencepost.outbox.state.rounds import Rounds
 from fencepost.outbox.state.transitions import AttemptVerdict, Ruling
-from fencepost.runtime.sources.agreement.cluster_ids import dev_incarnation
+from fencepost.sources.agreement.cluster_ids import dev_incarnation
 
 from .script import RESOURCE, Script
 

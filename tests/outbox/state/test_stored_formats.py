@@ -12,6 +12,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from fencepost.machines.shared_log import state_machines
 from fencepost.outbox.state import codec
 from fencepost.outbox.state.command_state import CommandState
 from fencepost.outbox.state.invariants import check
@@ -19,7 +20,6 @@ from fencepost.outbox.state.machine import OutboxMachine
 from fencepost.raft.core.entry import Entry, EntryKind
 from fencepost.raft.node.apply.machines import Applier
 from fencepost.raft.node.apply.plain_log import PlainLog
-from fencepost.runtime.machines import state_machines
 
 
 def read(level):

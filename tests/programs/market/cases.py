@@ -33,8 +33,8 @@ from fencepost import (
     enqueue_cancel,
     with_django,
 )
-from fencepost.jepsen.cluster.local import free_port
 from fencepost.testing import Cluster, check_state_machine, simulate
+from fencepost.testing.cluster.local import free_port
 
 FIRST = django_migration("admin.0001_initial", "auth.0012_alter_user_first_name_max_length", "shop.0001_initial")
 SECOND = django_migration("shop.0002_codes")

@@ -7,7 +7,6 @@ from collections.abc import Callable
 import pytest
 
 from fencepost.base.units import SECOND
-from fencepost.jepsen.sim.violation import Violation
 from fencepost.raft.core.configuration import Configuration, encode_configuration
 from fencepost.raft.core.entry import Entry, EntryKind
 from fencepost.raft.core.events import (
@@ -37,6 +36,7 @@ from fencepost.raft.core.messages import (
 from fencepost.raft.core.pending import Incoming, PendingRead, Transfer
 from fencepost.raft.core.progress import Progress
 from fencepost.raft.core.step import Raft
+from fencepost.testing.virtual.violation import Violation
 
 from .cluster import Cluster
 from .single_node import THREE, SingleNode, entries, entry, label

@@ -10,7 +10,6 @@ from typing import Any
 import pytest
 
 from fencepost.base.errors import StorageError
-from fencepost.jepsen.sim.files.disk import SimDisk
 from fencepost.raft.core.configuration import Configuration
 from fencepost.raft.core.entry import Entry, EntryKind, Snapshot
 from fencepost.raft.core.events import Event, ReadChunk, SnapshotReceived, SnapshotTaken, StoreChunk
@@ -20,6 +19,7 @@ from fencepost.raft.node.runner import Completion, ThreadRunner
 from fencepost.raft.node.snapshots import SnapshotKeeper
 from fencepost.storage.directory.identity import DataDirectory
 from fencepost.storage.snapshots.store import FileSnapshotStore, admit_all
+from fencepost.testing.virtual.files.disk import SimDisk
 
 from ...waiting import eventually_async
 

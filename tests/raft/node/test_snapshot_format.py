@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from fencepost.base.errors import StorageCorrupt, StorageFormatUnknown, UnknownEntry
+from fencepost.machines.shared_log import state_machines
 from fencepost.outbox.state.codec import Command, encode
 from fencepost.outbox.state.machine import OutboxMachine
 from fencepost.raft.core.entry import Entry, EntryKind
@@ -17,7 +18,6 @@ from fencepost.raft.node.apply.machines import Applier
 from fencepost.raft.node.apply.plain_log import PlainLog
 from fencepost.raft.node.snapshot_format import decode_snapshot, encode_snapshot
 from fencepost.raft.ports import Machine
-from fencepost.runtime.machines import state_machines
 
 
 class Embedded:

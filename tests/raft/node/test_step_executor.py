@@ -9,9 +9,6 @@ from typing import Any, cast
 import pytest
 from structlog.testing import capture_logs
 
-from fencepost.jepsen.sim.agenda import Agenda
-from fencepost.jepsen.sim.clock import SimClock
-from fencepost.jepsen.sim.loop import SimLoop
 from fencepost.raft.core.configuration import Configuration
 from fencepost.raft.core.entry import Entry, EntryKind, HardState, Snapshot
 from fencepost.raft.core.events import (
@@ -34,6 +31,9 @@ from fencepost.raft.core.step import NEVER, Raft
 from fencepost.raft.node.apply.machines import Applier
 from fencepost.raft.node.loop import UNOBSERVED_NS, RaftLoop
 from fencepost.raft.node.snapshots import SnapshotKeeper
+from fencepost.testing.virtual.agenda import Agenda
+from fencepost.testing.virtual.clock import SimClock
+from fencepost.testing.virtual.loop import SimLoop
 
 from ...outbox.service.requests_helpers import Sink
 from ...world import OPTIONS

@@ -10,7 +10,7 @@ from fencepost.resources.common.http import addresses as http_addresses
 from fencepost.resources.common.http import connection as http_connection
 from fencepost.resources.common.http import pool as http_pool
 from fencepost.resources.common.http.client import HttpClient
-from fencepost.runtime.config.file import load
+from fencepost.server.config.file import load
 
 from ...transport.certificates import Pki
 from ..closing import closing

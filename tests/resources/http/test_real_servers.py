@@ -9,7 +9,7 @@ import pytest
 from fencepost.resources.common.http import pool as http_pool
 from fencepost.resources.common.http.request import NoAnswer
 
-from ...runtime.application.worker.processes import WorkerProcess
+from ...application.worker.processes import WorkerProcess
 from ...servers.nginx import nginx
 from .callers import api, call, client_of, not_sent, pki
 

@@ -13,7 +13,7 @@ from fencepost import Command, ConfigurationError, Wait
 from fencepost.jepsen.rigs.nodes import LocalCluster
 from fencepost.outbox.resource import AttemptWithMetadata
 from fencepost.resources.common.http import pool as http_pool
-from fencepost.runtime.config.file import load
+from fencepost.server.config.file import load
 
 from ...servers.raw import forward_proxy, raw_server
 from ...servers.scripted import scripted

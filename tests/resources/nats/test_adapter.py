@@ -12,12 +12,12 @@ from urllib.parse import unquote
 import pytest
 
 from fencepost import AttemptStatus, Command, ConfigurationError, Outcome, ResourceUnavailable
-from fencepost.jepsen.cluster.local import node_command
 from fencepost.jepsen.rigs.nodes import LocalCluster
 from fencepost.outbox.resource import AttemptWithMetadata
 from fencepost.resources.nats.settings import EffectSettings, Settings
+from fencepost.testing.cluster.local import node_command
 
-from ...runtime.config_helpers import GOOD, problems
+from ...server.config_helpers import GOOD, problems
 from ...servers.nats import NatsServer
 from ...servers.program import running
 from ...servers.relay import relay_to

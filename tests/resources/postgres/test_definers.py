@@ -5,8 +5,8 @@ from contextlib import ExitStack
 import psycopg
 import pytest
 
-from fencepost.runtime.application.migrations import statements
-from fencepost.runtime.guards import scripts
+from fencepost.application.migrations import statements
+from fencepost.sources.guards import scripts
 
 from ...servers.postgres import login_role, postgres, postgres_server
 

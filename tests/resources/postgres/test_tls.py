@@ -8,8 +8,8 @@ from fencepost.base.errors import ConfigurationError, ResourceUnavailable
 from fencepost.base.principal import PEER
 from fencepost.resources.postgres.effect import PostgresEffect
 from fencepost.resources.postgres.settings import Settings
-from fencepost.runtime.config.certificates import Authority
-from fencepost.runtime.sources.settings import PostgresSource
+from fencepost.server.config.certificates import Authority
+from fencepost.sources.settings import PostgresSource
 
 from ...servers.postgres import PostgresServer, postgres, postgres_server
 from ...servers.program import running

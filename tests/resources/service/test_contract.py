@@ -9,15 +9,15 @@ from typing import Any
 import pytest
 
 from fencepost import DuplicateGeneration, Worker, WrongCluster
-from fencepost.jepsen.cluster.local import free_port
 from fencepost.resources.service.adapter import ServiceEffect, ServiceResource
 from fencepost.resources.service.settings import Settings
 from fencepost.testing import effect_contract
+from fencepost.testing.cluster.local import free_port
 from fencepost.transport.http.port import HttpPort
 
-from ...jepsen.contracts import handlers
-from ...runtime.application.worker.processes import SECRET
-from ...runtime.application.worker.serving import outbox_of
+from ...application.worker.processes import SECRET
+from ...application.worker.serving import outbox_of
+from ...testing.contracts import handlers
 from ..subjects import attempt_of
 
 pytestmark = pytest.mark.endure

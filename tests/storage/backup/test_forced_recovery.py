@@ -7,7 +7,6 @@ from collections.abc import Callable
 import pytest
 
 from fencepost.base.errors import DirectoryLocked, DirectoryMismatch, DirectoryUnfinished, StorageError
-from fencepost.jepsen.sim.files.disk import SimDisk
 from fencepost.raft.core.configuration import Configuration, encode_configuration
 from fencepost.raft.core.entry import Entry, EntryKind, HardState
 from fencepost.storage.backup.forced_recovery import (
@@ -18,6 +17,7 @@ from fencepost.storage.backup.forced_recovery import (
 )
 from fencepost.storage.reader import read_log
 from fencepost.storage.snapshots.store import FileSnapshotStore
+from fencepost.testing.virtual.files.disk import SimDisk
 
 from ..crashes import crash_at_every_step
 from ..world import FIRST_TIME_NS, ROOT, entries, entropy, label, open_directory, opened, recover

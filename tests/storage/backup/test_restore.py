@@ -19,12 +19,12 @@ from fencepost.base.errors import (
     StorageFormatUnknown,
     StorageFull,
 )
-from fencepost.jepsen.sim.files.disk import SimDisk
 from fencepost.raft.core.configuration import Configuration
 from fencepost.raft.core.entry import HardState
 from fencepost.storage.backup.files import BackupDraft, backup_contents, read_backup
 from fencepost.storage.backup.restore import restore_directory, restored_configuration
 from fencepost.storage.disk import Disk
+from fencepost.testing.virtual.files.disk import SimDisk
 
 from ...damage import flipped
 from ..crashes import crash_at_every_step

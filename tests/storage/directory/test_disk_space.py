@@ -12,7 +12,6 @@ import pytest
 import structlog
 
 from fencepost.base.errors import StorageFull
-from fencepost.jepsen.sim.files.disk import SimDisk
 from fencepost.raft.core.entry import HardState
 from fencepost.storage.directory.disk_space import MEASURE_EVERY_BYTES
 from fencepost.storage.directory.identity import DataDirectory
@@ -21,6 +20,7 @@ from fencepost.storage.disk import RealDisk
 from fencepost.storage.log.spare import SPARE
 from fencepost.storage.log.store import FileLogStore
 from fencepost.storage.reader import read_log
+from fencepost.testing.virtual.files.disk import SimDisk
 
 from ..crashes import crash_at_every_step
 from ..world import ROOT, Log, entries, open_directory, opened, recover

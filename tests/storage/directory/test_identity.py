@@ -18,11 +18,11 @@ from fencepost.base.errors import (
     StorageFormatUnknown,
     StorageFull,
 )
-from fencepost.jepsen.sim.files.disk import SimDisk
 from fencepost.storage import statefiles
 from fencepost.storage.directory.identity import DataDirectory
 from fencepost.storage.disk import RealDisk
 from fencepost.storage.reader import load_identity, read_log
+from fencepost.testing.virtual.files.disk import SimDisk
 
 from ..world import FIRST, ROOT, entries, open_directory, opened, recover
 

@@ -7,10 +7,10 @@ from collections.abc import Callable
 import pytest
 
 from fencepost.base.errors import StorageError
-from fencepost.jepsen.sim.files.disk import SimDisk
 from fencepost.raft.core.entry import HardState
 from fencepost.storage.directory.formatting import RECOVERING, RESTORING
 from fencepost.storage.directory.identity import DataDirectory, read_identity
+from fencepost.testing.virtual.files.disk import SimDisk
 
 from ..crashes import contents
 from ..saved import FILE, restore, save, with_folder

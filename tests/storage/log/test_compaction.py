@@ -7,13 +7,13 @@ import errno
 import pytest
 
 from fencepost.base.errors import StorageCorrupt, StorageError, StorageFormatUnknown, StorageFull
-from fencepost.jepsen.sim.files.disk import SimDisk
 from fencepost.raft.core.entry import HardState
 from fencepost.storage.log import segments
 from fencepost.storage.log.chain import Manifest, read_manifest
 from fencepost.storage.log.segments import HEADER_BYTES, decode_segment_header, segment_name
 from fencepost.storage.log.state import LogState
 from fencepost.storage.reader import read_log
+from fencepost.testing.virtual.files.disk import SimDisk
 
 from ..crashes import crash_at_every_step
 from ..disks import LOG, TrimmedMeanwhile, format_1

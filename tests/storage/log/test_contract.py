@@ -9,7 +9,7 @@ import google_crc32c
 import pytest
 
 from fencepost.base.errors import FencepostError
-from fencepost.jepsen.sim.files.disk import SimDisk, SimFile
+from fencepost.testing.virtual.files.disk import SimDisk, SimFile
 
 from .. import contract
 from ..contract import CHECKS, Check

@@ -13,7 +13,6 @@ from threading import Thread
 import pytest
 
 from fencepost.base.errors import NotFound, StorageCorrupt, StorageError
-from fencepost.jepsen.sim.files.disk import SimDisk
 from fencepost.raft.core.configuration import Configuration, encode_configuration
 from fencepost.raft.core.entry import Entry, EntryKind
 from fencepost.raft.core.log import OlderEntries
@@ -21,6 +20,7 @@ from fencepost.storage.disk import Disk
 from fencepost.storage.log import entry_reader
 from fencepost.storage.log.recovery import Recovered, Window
 from fencepost.storage.log.store import FileLogStore
+from fencepost.testing.virtual.files.disk import SimDisk
 
 from ..reading_contract import CHECKS, EVERYTHING, Check
 from ..world import ROOT, Log, RealWorld, entries, label, open_directory, open_log

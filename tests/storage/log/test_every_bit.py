@@ -20,11 +20,11 @@ from fencepost.base.errors import StorageCorrupt, StorageFormatUnknown
 from fencepost.jepsen.crashes.judge import log_difference, opened
 from fencepost.jepsen.crashes.plan import Plan, State, Writes, make_plan
 from fencepost.jepsen.crashes.workload import Workload, small_preallocation
-from fencepost.jepsen.sim.files.disk import Image, SimDisk
 from fencepost.jepsen.sim.quiet import logging_to
 from fencepost.storage.directory.reserve import RESERVE
 from fencepost.storage.log.records import record_at
 from fencepost.storage.log.segments import HEADER_BYTES, decode_segment_header
+from fencepost.testing.virtual.files.disk import Image, SimDisk
 
 pytestmark = pytest.mark.slow
 

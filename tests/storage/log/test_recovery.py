@@ -11,7 +11,6 @@ import structlog
 from msgspec.structs import astuple
 
 from fencepost.base.errors import StorageCorrupt
-from fencepost.jepsen.sim.files.disk import SimDisk
 from fencepost.raft.core.entry import Entry, HardState
 from fencepost.storage.log import progress, recovery
 from fencepost.storage.log.chain import Manifest
@@ -20,6 +19,7 @@ from fencepost.storage.log.recovery import Replay
 from fencepost.storage.log.segments import segment_number
 from fencepost.storage.log.state import LogState
 from fencepost.storage.reader import read_log
+from fencepost.testing.virtual.files.disk import SimDisk
 
 from ..world import ROOT, entries, open_directory, opened, recover
 

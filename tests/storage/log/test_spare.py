@@ -8,13 +8,13 @@ from collections.abc import Callable
 import pytest
 
 from fencepost.base.errors import StorageCorrupt
-from fencepost.jepsen.sim.files.disk import SimDisk
 from fencepost.raft.core.entry import HardState
 from fencepost.storage.log import segments
 from fencepost.storage.log.records import header_after, record_at, salt_seed
 from fencepost.storage.log.segments import HEADER_BYTES, decode_segment_header, segment_name
 from fencepost.storage.log.spare import SPARE, Spare
 from fencepost.storage.reader import read_log
+from fencepost.testing.virtual.files.disk import SimDisk
 
 from ..crashes import crash_at_every_step
 from ..world import ROOT, Log, entries, open_log, opened, recover

@@ -9,10 +9,10 @@ from collections.abc import Callable
 import pytest
 
 from fencepost.base.errors import StorageError, StorageFull
-from fencepost.jepsen.sim.files.disk import SimDisk
 from fencepost.raft.core.entry import HardState
 from fencepost.storage.directory.identity import read_identity
 from fencepost.storage.log.recovery import load_log
+from fencepost.testing.virtual.files.disk import SimDisk
 
 from ..world import ROOT, Log, entries, open_log, recover
 

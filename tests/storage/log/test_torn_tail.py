@@ -10,13 +10,13 @@ import pytest
 from msgspec.structs import replace
 
 from fencepost.base.errors import StorageCorrupt, StorageFormatUnknown
-from fencepost.jepsen.sim.files.disk import SimDisk
 from fencepost.raft.core.entry import HardState
 from fencepost.storage.directory.identity import read_identity
 from fencepost.storage.log import records, segments
 from fencepost.storage.log.recovery import load_log
 from fencepost.storage.log.segments import HEADER_BYTES, decode_segment_header
 from fencepost.storage.reader import read_log
+from fencepost.testing.virtual.files.disk import SimDisk
 
 from ..world import FIRST, ROOT, entries, open_log, opened, recover
 

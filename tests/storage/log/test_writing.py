@@ -8,9 +8,9 @@ from typing import cast
 
 import pytest
 
-from fencepost.jepsen.sim.files.disk import SimDisk, SimFile
 from fencepost.storage.disk import Buffer, File, write_fully
 from fencepost.storage.log import store as log_store
+from fencepost.testing.virtual.files.disk import SimDisk, SimFile
 
 from ..world import ROOT, entries, opened, recover
 

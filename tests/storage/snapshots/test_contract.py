@@ -9,11 +9,11 @@ import google_crc32c
 import pytest
 
 from fencepost.base.errors import FencepostError
-from fencepost.jepsen.sim.files.disk import SimDisk, SimFile
 from fencepost.raft.core.entry import Snapshot
 from fencepost.raft.ports import SnapshotStore
 from fencepost.storage.snapshots import files as snapshot_files
 from fencepost.storage.snapshots.store import FileSnapshotStore, admit_all
+from fencepost.testing.virtual.files.disk import SimDisk, SimFile
 
 from .. import snapshot_contract as contract
 from ..memory_snapshots import MemorySnapshotStore

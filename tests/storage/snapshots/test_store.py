@@ -8,7 +8,6 @@ from contextlib import closing
 import pytest
 
 from fencepost.base.errors import NotFound, StorageCorrupt, StorageError, StorageFormatUnknown, StorageFull
-from fencepost.jepsen.sim.files.disk import SimDisk
 from fencepost.raft.core import configuration as configurations
 from fencepost.raft.core.configuration import Configuration
 from fencepost.raft.core.entry import Snapshot
@@ -17,6 +16,7 @@ from fencepost.storage.reader import read_snapshot
 from fencepost.storage.snapshots import files as snapshot_files
 from fencepost.storage.snapshots.files import Owner, encode_header, parse_snapshot_name, snapshot_name
 from fencepost.storage.snapshots.store import FileSnapshotStore, check_log_follows
+from fencepost.testing.virtual.files.disk import SimDisk
 
 from ..crashes import crash_at_every_step
 from ..disks import TrimmedMeanwhile, format_1

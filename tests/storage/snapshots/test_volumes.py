@@ -5,9 +5,9 @@ import pytest
 from structlog.testing import capture_logs
 
 from fencepost.base.errors import StorageCorrupt, StorageFull
-from fencepost.jepsen.sim.files.disk import NO_LIMIT, SimDisk
 from fencepost.raft.core.contents import Contents, Volume, VolumeName
 from fencepost.storage.snapshots.volumes import VolumeFiles
+from fencepost.testing.virtual.files.disk import NO_LIMIT, SimDisk
 
 from .. import saved
 from ..crashes import crash_at_every_step

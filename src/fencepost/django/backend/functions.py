@@ -7,9 +7,9 @@ from typing import Any
 
 from django.db.backends.sqlite3._functions import register
 
-from ...runtime.embedding.sqlite.preparing import Preparation
-from ...runtime.embedding.sqlite.statements import refused
-from ...runtime.embedding.sqlite.writer import Writer
+from ...machines.sqlite.preparing import Preparation
+from ...machines.sqlite.statements import refused
+from ...machines.sqlite.writer import Writer
 
 
 def add(hook: Preparation) -> None:

@@ -7,9 +7,9 @@ from typing import Any
 from django.db.backends.sqlite3 import base, introspection
 
 from ...base.private_parts import require_parts
-from ...runtime.embedding.sqlite.alchemy.driver import Driver, _Cursor
-from ...runtime.embedding.sqlite.statements import OWN_PREFIX, refused
-from ...runtime.embedding.sqlite.writer import Writer
+from ...machines.sqlite.alchemy.driver import Driver, _Cursor
+from ...machines.sqlite.statements import OWN_PREFIX, refused
+from ...machines.sqlite.writer import Writer
 from .base import Features
 
 require_parts(

@@ -8,10 +8,10 @@ from django.apps import apps
 from django.db import DataError, IntegrityError, NotSupportedError, connections
 
 from ...base.errors import ConfigurationError
-from ...runtime.embedding.sqlite.alchemy.driver import Driver
-from ...runtime.embedding.sqlite.connection import Connection
-from ...runtime.embedding.sqlite.statements import refused
-from ...runtime.embedding.sqlite.writer import Writer
+from ...machines.sqlite.alchemy.driver import Driver
+from ...machines.sqlite.connection import Connection
+from ...machines.sqlite.statements import refused
+from ...machines.sqlite.writer import Writer
 from .lent import Lent
 
 R = TypeVar("R")

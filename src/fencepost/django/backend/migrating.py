@@ -11,7 +11,7 @@ from django.db.migrations.loader import MigrationLoader
 from django.utils.module_loading import module_has_submodule
 
 from ...base.errors import ConfigurationError
-from ...runtime.embedding.sqlite.statements import fingerprint
+from ...machines.sqlite.statements import fingerprint
 
 
 def migration(names: Sequence[str], removed: Sequence[str]) -> Callable[[Any, object], None]:

@@ -9,9 +9,9 @@ from functools import update_wrapper
 from typing import Any, Concatenate, ParamSpec, TypeVar, cast
 
 from ...base.errors import ConfigurationError
-from ...runtime.embedding.machine_codecs import _function_of
-from ...runtime.embedding.protocols import ApplyContext
-from ...runtime.embedding.sqlite.preparing import Preparation
+from ...machines.machine_codecs import _function_of
+from ...machines.protocols import ApplyContext
+from ...machines.sqlite.preparing import Preparation
 
 P = ParamSpec("P")
 R = TypeVar("R")

@@ -2,7 +2,7 @@
 
 from django.db import migrations
 
-from ...runtime.application.migrations import DROP_TABLES
+from ...application.migrations import DROP_TABLES
 from ..operations import AddTables
 
 

@@ -18,9 +18,9 @@ from django.core.management import find_commands, load_command_class
 from django.core.management.commands import flush
 from django.db import connections
 
-from ....runtime.application.database.schema import forgetting
-from ....runtime.application.migrations import ROW_TABLES
-from ....runtime.sources.postgres_schema import HAS_ENDINGS, HAS_KEPT
+from ....application.database.schema import forgetting
+from ....application.migrations import ROW_TABLES
+from ....sources.postgres_schema import HAS_ENDINGS, HAS_KEPT
 
 _SOURCE = "fencepost_source"
 _LEDGER_ON_POSTGRES = f"""SELECT 'fencepost.' || relname FROM pg_class WHERE relnamespace = to_regnamespace('fencepost')

@@ -1,0 +1,51 @@
+"""Makes a commit on the application's SQLite connection survive a power failure.
+
+``PRAGMA synchronous`` cannot be raised inside a transaction, and many connections are in one when they are lent. So the
+sync that SQLite leaves out is made after the commit. The database's own file is never opened for that, because closing
+it would release all of this process's locks on it.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+from pathlib import Path
+
+from ...base.fsync import fsync
+from ...sources.drivers import Steps
+
+_OFF, _FULL, _EXTRA = 0, 2, 3
+NEVER_SYNCED = (
+    "its SQLite connection has synchronous=OFF, so a power failure can undo commands that have succeeded; "
+    "set PRAGMA synchronous=NORMAL"
+)
+
+
+def never_syncs() -> Steps[bool]:
+    """Whether SQLite does not even keep its writes in order. No later sync can make up for that."""
+    return (yield "PRAGMA synchronous", ()) == [(_OFF,)]
+
+
+def left_unsynced() -> Steps[str]:
+    """The file or directory whose change is the commit, if SQLite will not sync it. Otherwise it is empty."""
+    [(level,)] = yield "PRAGMA synchronous", ()
+    [(mode,)] = yield "PRAGMA journal_mode", ()
+    if level == _OFF or level >= (_EXTRA if mode == "delete" else _FULL):
+        return ""
+    [(_, _, path), *_] = yield "PRAGMA database_list", ()
+    changed = {"wal": f"{path}-wal", "truncate": f"{path}-journal", "delete": str(Path(path).parent)}
+    return changed.get(mode, "") if path else ""
+
+
+def sync(path: str) -> None:
+    try:
+        descriptor = os.open(path, os.O_RDONLY)
+        try:
+            fsync(descriptor)
+        finally:
+            os.close(descriptor)
+    except OSError as error:
+        # SQLite deletes its log only after it has synced the database. It also accepts that a directory may not be
+        # readable, and that some file systems cannot sync one.
+        if error.errno not in (errno.ENOENT, errno.EACCES, errno.EINVAL):
+            raise

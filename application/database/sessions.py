@@ -1,0 +1,75 @@
+"""Watches what a handler does with SQLAlchemy, whose sessions can also have transactions in other databases.
+
+Those cannot commit atomically with the ledger, and SQLAlchemy commits them in no fixed order. If the ledger were first,
+a command could succeed without its writes. If it were last, they could be repeated. So if another database was written
+to, the ledger commits first, but with an unfinished record, and gets the result after all the others have committed.
+A failure in between leaves the command in doubt.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import ExitStack
+from dataclasses import dataclass
+from typing import Any
+
+from ...base.foreign import is_instance
+
+
+@dataclass
+class SessionWatch:
+    """Its listeners are removed when ``stack`` ends. All of it runs in SQLAlchemy's synchronous world."""
+
+    stack: ExitStack
+    before_statement: Callable[[], None]
+    before_commit: Callable[[], None]
+    """These two raise to refuse."""
+    withhold_result: Callable[[Any], None]
+    """Makes the record unfinished again. It is given the ledger's connection."""
+    own: Any = None
+    """SQLAlchemy's connection to the ledger."""
+
+    def begin(self, target: Any) -> tuple[Any, Any]:
+        """Enter the transaction of a session or connection. Returns it, and the driver's connection to the ledger."""
+        context = (target.get_transaction() or target.begin()).__enter__()
+        self.own, self._others = target, set[Any]()
+        if is_instance(target, "sqlalchemy", "Session"):
+            self.own = target.connection()
+            self._listen(target, "after_begin", lambda _, __, connection: self._joined(connection))
+            for connection, *_ in context._connections.values():  # A hook may have used the session.
+                self._joined(connection)
+        self._listen(self.own, "commit", self._committing)
+        self._listen(self.own, "before_cursor_execute", lambda *_: self.before_statement())
+        return context, self.own.connection.driver_connection
+
+    def _listen(self, target: Any, name: str, listener: Callable[..., None]) -> None:
+        from sqlalchemy import event
+
+        event.listen(target, name, listener)
+        self.stack.callback(event.remove, target, name, listener)
+
+    def _joined(self, connection: Any) -> None:
+        if connection is not self.own and connection not in self._others:
+            self._others.add(connection)
+            self._listen(connection, "commit", self._committing)
+
+    def _committing(self, connection: Any) -> None:
+        """Called before each connection's commit. The first call does the work, after the session's last flush."""
+        try:
+            self.before_commit()
+            others, self._others = self._others, set()
+            if written := [each for each in others if _may_have_written(each)]:
+                for each in written:
+                    if each.dialect.name == "postgresql":  # A refusal at this point still rolls everything back.
+                        each.exec_driver_sql("SET CONSTRAINTS ALL IMMEDIATE")
+                self.withhold_result(self.own)
+                self.own.connection.commit()
+        except BaseException:
+            connection.connection.rollback()  # SQLAlchemy assumes that a failed commit has ended the transaction.
+            raise
+
+
+def _may_have_written(connection: Any) -> bool:
+    if connection.dialect.name == "postgresql":
+        return connection.exec_driver_sql("SELECT txid_current_if_assigned()").scalar() is not None
+    return connection.dialect.name != "sqlite" or bool(connection.connection.driver_connection.in_transaction)

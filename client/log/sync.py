@@ -1,0 +1,70 @@
+"""``SyncLog``: the methods of a log for :class:`SyncClient`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine, Iterator
+from typing import Any, Generic, TypeVar
+from uuid import UUID
+
+from ...api.records import LogInfo
+from ...base.times import Duration
+from .client import LogClient
+from .reading import Record, decoded
+
+T = TypeVar("T")
+
+
+class SyncLog(Generic[T]):
+    """:class:`LogClient` without ``await``. Threads may share it, and their appends then share requests."""
+
+    def __init__(self, log: LogClient[T], wait_for: Callable[[Coroutine[Any, Any, Any]], Any]) -> None:
+        self._log, self._wait_for = log, wait_for
+
+    def append(
+        self, *records: T, id: str | UUID | None = None, expected: int | None = None, timeout_s: Duration | None = None
+    ) -> int:
+        """As :meth:`LogClient.append`."""
+        return int(self._wait_for(self._log.append(*records, id=id, expected=expected, timeout_s=timeout_s)))
+
+    def read(
+        self,
+        start: int | None = None,
+        limit: int | None = None,
+        *,
+        consistency: str = "linearizable",
+        timeout_s: Duration | None = None,
+    ) -> list[Record[T]]:
+        """As :meth:`LogClient.read`."""
+        return list(self._wait_for(self._log.read(start, limit, consistency=consistency, timeout_s=timeout_s)))
+
+    def follow(
+        self,
+        start: int | None = None,
+        *,
+        cursor: str | None = None,
+        previous_ns: int = 0,
+        timeout_s: Duration | None = None,
+    ) -> Iterator[Record[T]]:
+        """As :meth:`LogClient.follow`."""
+        pages = self._log._tail(start, cursor, previous_ns, timeout_s)
+        while True:
+            yield from decoded(self._wait_for(pages.next_page()), self._log._codec)
+
+    def save_cursor(
+        self, name: str, handled: Record[Any] | int, *, rewind: bool = False, timeout_s: Duration | None = None
+    ) -> int:
+        """As :meth:`LogClient.save_cursor`."""
+        return int(self._wait_for(self._log.save_cursor(name, handled, rewind=rewind, timeout_s=timeout_s)))
+
+    def delete_cursor(self, name: str, *, timeout_s: Duration | None = None) -> None:
+        """As :meth:`LogClient.delete_cursor`."""
+        self._wait_for(self._log.delete_cursor(name, timeout_s=timeout_s))
+
+    def truncate(self, *, before: int, timeout_s: Duration | None = None) -> int:
+        """As :meth:`LogClient.truncate`."""
+        return int(self._wait_for(self._log.truncate(before=before, timeout_s=timeout_s)))
+
+    def info(self, *, consistency: str = "linearizable", timeout_s: Duration | None = None) -> LogInfo:
+        """As :meth:`LogClient.info`."""
+        info: LogInfo = self._wait_for(self._log.info(consistency=consistency, timeout_s=timeout_s))
+        return info

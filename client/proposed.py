@@ -1,0 +1,34 @@
+"""What ``Client.propose`` returns."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Generic
+
+from ..base.values import json_or_text
+from ..outbox.requests import Answer
+
+if TYPE_CHECKING:
+    from typing_extensions import TypeVar
+
+    R = TypeVar("R", default=Any)
+else:
+    from typing import TypeVar
+
+    R = TypeVar("R")
+
+
+class Proposed(Answer, Generic[R]):
+    """The answer to :meth:`Client.propose`. ``result``, ``index``, ``term`` and ``replayed`` are as in
+    :class:`Applied`. If the cluster has no state machine, ``result`` is empty bytes.
+    """
+
+    if TYPE_CHECKING:
+        result: R  # type: ignore[assignment]  # It is decoded.
+
+    command_ids: tuple[str, ...] = ()
+    """The ids of the commands that ``apply`` has enqueued, in that order."""
+
+    @property
+    def value(self) -> Any:
+        """The same as ``result``, except that bytes are decoded as in any :class:`Answer`."""
+        return json_or_text(self.result) if isinstance(self.result, bytes) else self.result

@@ -1,0 +1,128 @@
+"""``Log``: the tables of a log as a ``SqliteMachine``, with the methods that use them."""
+
+from __future__ import annotations
+
+import os
+from typing import TYPE_CHECKING, Any, TypeVar, overload
+
+from ...api.method import Timed
+from ...api.proposals.codec import Codec
+from ...api.records import AppendRecords
+from ...base.errors import CommandInvalid, ConfigurationError, TransportError
+from ...base.times import Duration, duration_ns
+from ...client.log.client import LogClient
+from ...client.log.reading import Tail
+from ...client.log.sending import Sender
+from ...machines.applying.error_text import short_text
+from ...machines.hosts.interface import MachineHost
+from ...machines.sqlite.machine import SqliteMachine
+from ..running_node import RunningNode
+from .queries import Limits
+from .service import LogService
+from .tables import SCHEMA, Change, apply
+
+if TYPE_CHECKING:
+    from ..node import Node
+
+T = TypeVar("T")
+
+TIMEOUT_S = 30.0
+
+
+class Log(SqliteMachine[Change, Any], LogClient[T]):
+    """A replicated log in the file ``path``, whose records have the offsets 1, 2, 3 and so on (docs/log.md).
+
+    Give it to a :class:`Node`. While that runs, the methods of :class:`LogClient` work on any node, and from any event
+    loop. ``follow`` ends when the node is closed.
+
+    Records are bytes. With ``record_type`` they are values of that type, stored as msgpack, and with ``codec`` whatever
+    that encodes. The leader truncates the oldest records once they are older than ``max_age``, or all data together is
+    larger than ``max_bytes``. Give every node the same limits.
+    """
+
+    @overload
+    def __init__(
+        self: Log[bytes], path: str | os.PathLike[str], *, max_age: Duration | None = ..., max_bytes: int | None = ...
+    ) -> None: ...
+
+    @overload
+    def __init__(
+        self,
+        path: str | os.PathLike[str],
+        record_type: type[T],
+        *,
+        codec: Codec[T] | None = ...,
+        max_age: Duration | None = ...,
+        max_bytes: int | None = ...,
+    ) -> None: ...
+
+    @overload
+    def __init__(
+        self,
+        path: str | os.PathLike[str],
+        record_type: Any = ...,
+        *,
+        codec: Codec[T] | None = ...,
+        max_age: Duration | None = ...,
+        max_bytes: int | None = ...,
+    ) -> None: ...
+
+    def __init__(
+        self,
+        path: str | os.PathLike[str],
+        record_type: Any = bytes,
+        *,
+        codec: Codec[T] | None = None,
+        max_age: Duration | None = None,
+        max_bytes: int | None = None,
+    ) -> None:
+        """No file is touched before the node starts. Raises :class:`ConfigurationError`."""
+        SqliteMachine.__init__(self, path, schema=SCHEMA, apply=apply)
+        LogClient.__init__(self, Sender(self._ask, TIMEOUT_S, entropy=self._entropy), record_type, codec)
+        self._limits = Limits(None if max_age is None else duration_ns(max_age), max_bytes)
+        for name, limit in dict[str, object](max_age=self._limits.age_ns, max_bytes=max_bytes).items():
+            if limit is not None and not (isinstance(limit, int | float) and limit > 0):
+                raise ConfigurationError(f"{name} must be a number above 0", next_step="leave it out for no limit")
+        self._service: LogService | None = None
+
+    def __str__(self) -> str:
+        return f"Log({self._path})"
+
+    def _run_on(self, node: Node[Any, Any], running: RunningNode, host: MachineHost) -> None:
+        self._service = LogService(node, running, host, self._limits)
+
+    @property
+    def _started(self) -> LogService:
+        if self._service is None:
+            raise ConfigurationError("the log has no running node", next_step="async with Node(settings, log)")
+        return self._service
+
+    def _entropy(self, size: int) -> bytes:
+        return self._started.entropy(size)
+
+    async def _ask(self, request: Timed[Any], timeout_s: float) -> Any:
+        return await self._started.answer(request, timeout_s)
+
+    async def _next_of(self, tail: Tail) -> list[Any]:
+        try:
+            return await tail.next_page()
+        except TransportError:
+            if self._started.is_closed:
+                return []
+            raise
+
+    async def _answer_client(self, request: Timed[Any]) -> Any:
+        for append in request.appends if isinstance(request, AppendRecords) else ():
+            for record in append.records:
+                self._check_record(record)
+        return await self._started.answer(request, request.limit_s)
+
+    def _check_record(self, data: bytes) -> None:
+        """Refuse a record that the log's codec cannot decode, because it would stop every reader of the log."""
+        try:
+            self._codec.decode(data)
+        except Exception as error:  # A custom codec may raise anything.
+            raise CommandInvalid(
+                f"a record does not fit the log's type of record: {short_text(error)}",
+                next_step="give the client the type or codec that the nodes have",
+            ) from error

@@ -1,0 +1,157 @@
+"""The ids of applied proposals and their first results. This is replicated state."""
+
+from __future__ import annotations
+
+import uuid
+from collections import deque
+from collections.abc import Iterable
+
+import msgspec
+from msgspec.structs import replace
+
+from ...api.proposals.envelope import Retention, Status
+from ...base.units import SECOND
+
+_MS = 1_000_000
+_UUID_LENGTH = 36
+_RECORD_BYTES = 80
+_DROPPED = "its result is no longer kept, because of ProposalRetention.result_bytes"
+
+DELIVERED = 0
+
+AHEAD_NS = 60 * SECOND
+"""How far an id's timestamp may be ahead of cluster time for the id to be recognised after it has expired.
+
+Unknown ids no newer than the newest expired id are refused. Without this bound, one client with a very fast clock could
+therefore cause every new id to be refused.
+"""
+
+
+class Remembered(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """There are many of these, so they are kept out of the garbage collector's passes, which block the loop."""
+
+    operation_id: str
+    digest: bytes
+    """Digest of the encoded command."""
+    index: int
+    term: int
+    time_ns: int
+    """The cluster time at which the proposal was applied."""
+    status: int
+    result: bytes
+    reason_or_ids: str
+
+
+class Ids:
+    """Ids in the order they were applied. The oldest expire first."""
+
+    def __init__(self, records: Iterable[Remembered] = (), forgotten_ns: int = 0, forgotten_index: int = 0) -> None:
+        """``forgotten_ns`` is the latest time at which an expired id was applied or created; 0 if none has expired."""
+        self._order = deque(records)
+        self._by_id = {record.operation_id: record for record in self._order}
+        self._result_bytes = sum(map(_size_of, self._order))
+        self._emptied = 0
+        """This many of the oldest records are known to have no result."""
+        self.forgotten_ns = forgotten_ns
+        self.forgotten_index = forgotten_index
+        """The log index of the newest expired id; 0 if none has expired since the cluster got feature level 7.
+
+        Older snapshots cannot hold it, so before that level the nodes would not agree on it.
+        """
+        self.unguarded_ns = 0
+        """When the newest id was applied that has expired and would count as new; 0 if there is none.
+
+        This is only for reports. It is not replicated, and starts at 0 again after a snapshot is restored.
+        """
+        self.endings: dict[str, int] = {}
+        """By follow-up: ``DELIVERED``, or the lane position at which it was skipped. These ids do not expire."""
+
+    def __len__(self) -> int:
+        return len(self._order)
+
+    @property
+    def last_index(self) -> int:
+        return self._order[-1].index if self._order else 0
+
+    @property
+    def size_bytes(self) -> int:
+        """Roughly the size of the records in a snapshot."""
+        return self._result_bytes + _RECORD_BYTES * len(self._order)
+
+    def find(self, operation_id: str) -> Remembered | None:
+        return self._by_id.get(operation_id)
+
+    def was_applied(self, operation_id: str, index: int) -> bool | None:
+        """Whether the past entry at ``index``, which has this id, was applied. None if that is no longer known."""
+        record = self._by_id.get(operation_id)
+        if record is not None and record.index == index:
+            return True
+        # Records expire oldest first. So if an older record still exists, this entry's record cannot have expired, and
+        # the entry was never applied.
+        return False if self._order and self._order[0].index < index else None
+
+    def is_expired(self, operation_id: str) -> bool:
+        """Whether this unknown id may have been applied and then forgotten. Always False unless the id is a UUIDv7."""
+        if not self.forgotten_ns:
+            return False
+        created_ns = _created_ns(operation_id)
+        return created_ns is not None and created_ns <= self.forgotten_ns
+
+    def may_have_forgotten_after(self, index: int) -> bool:
+        """Whether the id of an entry with a higher index than this may have expired."""
+        return self.forgotten_ns > 0 and (self.forgotten_index or self._order[0].index - 1) > index
+
+    def remember(self, record: Remembered, retention: Retention, *, keeps_ids: bool = False) -> None:
+        """Add a record, and drop older ones that exceed ``retention``.
+
+        With ``keeps_ids``, the limit of bytes drops only results. Their size can differ between two releases, and the
+        nodes must still agree on which proposal is a repeat. It is set from feature level 7.
+        """
+        self._by_id[record.operation_id] = record
+        self._order.append(record)
+        self._result_bytes += _size_of(record)
+        oldest_ns = record.time_ns - retention.seconds * SECOND
+        while len(self._order) > 1 and (
+            len(self._order) > retention.ids
+            or (self._result_bytes > retention.result_bytes and not keeps_ids)
+            or self._order[0].time_ns < oldest_ns
+        ):
+            forgotten = self._order.popleft()
+            self._emptied -= self._emptied > 0
+            del self._by_id[forgotten.operation_id]
+            self._result_bytes -= _size_of(forgotten)
+            created_ns, latest_ns = _created_ns(forgotten.operation_id), forgotten.time_ns + AHEAD_NS
+            self.forgotten_ns = max(self.forgotten_ns, forgotten.time_ns, min(created_ns or 0, latest_ns))
+            self.forgotten_index = forgotten.index if keeps_ids else 0
+            if created_ns is None or created_ns > latest_ns:
+                self.unguarded_ns = forgotten.time_ns
+        if self._result_bytes > retention.result_bytes:
+            self._drop_results(retention.result_bytes)
+
+    def _drop_results(self, limit: int) -> None:
+        while self._result_bytes > limit and self._emptied < len(self._order) - 1:
+            if size := _size_of(record := self._order[self._emptied]):
+                emptied = replace(record, status=int(Status.RESULT_LOST), result=b"", reason_or_ids=_DROPPED)
+                self._order[self._emptied] = self._by_id[record.operation_id] = emptied
+                self._result_bytes -= size
+            self._emptied += 1
+
+    def records(self) -> list[Remembered]:
+        """Return a copy of the records."""
+        return list(self._order)
+
+
+def _size_of(record: Remembered) -> int:
+    """The size of a result, with the ids of the commands that its proposal has enqueued."""
+    return len(record.result) + (0 if record.status else len(record.reason_or_ids))
+
+
+def _created_ns(operation_id: str) -> int | None:
+    """The timestamp of a UUIDv7, or None for any other id."""
+    if len(operation_id) != _UUID_LENGTH:
+        return None
+    try:
+        value = uuid.UUID(operation_id)
+    except ValueError:
+        return None
+    return (value.int >> 80) * _MS if value.version == 7 else None

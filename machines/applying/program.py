@@ -1,0 +1,132 @@
+"""What this program's state machine can do: its version, its commands, and what follows an exception."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from functools import cached_property
+from typing import Any, NamedTuple
+
+import msgspec
+
+from ...api.proposals.codec import Codec, fields_of
+from ...api.proposals.envelope import Retention, decode_envelope
+from ...base.errors import ConfigurationError, MachineTooOld
+from ...base.logs import get_logger
+from ..engine import Engine
+from ..protocols import takes_context
+from .builds import build_of
+from .features import Features
+
+_LOG = get_logger("fencepost.embedding")
+
+MACHINE_VERSION_MAX = 10_000
+"""``migrate`` is called for every version on the way, so a date cannot serve as a version."""
+KINDS_BYTES_MAX = 8 << 10
+"""The most that the names of the kinds may add to a handshake. If they are longer, none is announced."""
+
+
+RULES_VERSION = 3
+"""The version of our own rules about what ``apply`` may do, and what then happens. Raise it with any change of them.
+
+An entry is applied under the rules that the log has admitted before it. They are 0 before feature level 7.
+Version 2 changes ``SqliteMachine``: ``'now'`` is the entry's time, every insert has a ``lastrowid``, ``REGEXP`` exists,
+and a table can be dropped before those that refer to it. Version 3 allows deferred foreign keys. It also gives each
+migration of a machine on disk a batch of its own, in which a ``SqliteMachine`` turns foreign keys off.
+"""
+
+
+class Policy(NamedTuple):
+    """The arguments of ``Node`` that say how the program's mistakes are treated, and how long ids are kept."""
+
+    on_error: str | None = None
+    skip_entries: Collection[int] = ()
+    hold_version: bool = False
+    retention: Retention = Retention()
+
+
+class Abilities(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What a handshake says about a program, beside its version. The field names are part of the format."""
+
+    build: str
+    features: tuple[int, ...]
+    library: str
+    rules: int
+    votes: bool
+    holds_version: bool
+    on_leader: bool = False
+
+
+def decode_abilities(data: bytes) -> Abilities | None:
+    try:
+        return msgspec.msgpack.decode(data, type=Abilities)
+    except (msgspec.DecodeError, UnicodeError):
+        return None
+
+
+class Program:
+    def __init__(self, machine: Any, commands: Codec[Any], results: Codec[Any], policy: Policy) -> None:
+        """Raises :class:`ConfigurationError` for an invalid ``machine_version`` or ``on_error``."""
+        if policy.on_error not in (None, "abandon", "stop"):
+            raise ConfigurationError(f"on_error is {policy.on_error!r}", next_step='pass "abandon" or "stop"')
+        self._machine, self.results, self._policy = machine, results, policy
+        self.retention = policy.retention
+        engine = self.engine = machine if isinstance(machine, Engine) else None
+        self.undoes = engine is not None
+        """Whether a proposal that raises leaves the batch as it was."""
+        self.compares, self.library, self.on_leader = (
+            (False, "", False) if engine is None else (engine._compares, engine._library, engine._on_leader)
+        )
+        if self.on_leader and policy.on_error == "stop":
+            raise ConfigurationError(
+                'with apply_on="leader", the log records that apply has raised, so stopping would save nothing',
+                next_step='leave out on_error="stop"',
+            )
+        self.abandons = policy.on_error == "abandon" if policy.on_error else self.undoes
+        self.votes = self.abandons or self.compares
+        self._commands = commands
+        self.version = declared_version(machine)
+        tags = fields.tags if (fields := fields_of(commands)) else ()
+        self.kinds = tags if len(msgspec.msgpack.encode(tags)) <= KINDS_BYTES_MAX else ()
+        """The tags of the command's type. Empty if the type does not tell the kinds."""
+
+    @cached_property
+    def build(self) -> str:
+        return build_of(self._machine, self.results)
+
+    @cached_property
+    def features(self) -> Features:
+        return Features(self._commands)
+
+    def abilities(self) -> Abilities:
+        wishes = self.votes, self._policy.hold_version, self.on_leader
+        return Abilities(self.build, self.features.known, self.library, RULES_VERSION, *wishes)
+
+    def kind_of(self, proposal: bytes) -> str | None:
+        """The kind of a checked proposal."""
+        command = envelope.command if (envelope := decode_envelope(proposal)) else None
+        value = None if command is None else self._commands.decode(command)
+        return str(value.__struct_config__.tag) if isinstance(value, msgspec.Struct) else None
+
+    def require(self, version: int, holder: str) -> None:
+        """Raise :class:`MachineTooOld` unless this program has ``version``, which was found in ``holder``."""
+        if version > self.version:
+            raise MachineTooOld(
+                f"{holder} has version {version} of the state machine, and this program has version {self.version}",
+                next_step=f"start this node with a program whose machine_version is at least {version}",
+            )
+
+
+def declared_version(machine: Any) -> int:
+    name = type(machine).__name__
+    if not takes_context(machine):
+        # This form of ``apply`` is older than versions, so its class may use the attribute for something else.
+        if hasattr(type(machine), "machine_version"):
+            _LOG.warning("machine_version_ignored", machine=name, next_step="define apply(self, context, proposal)")
+        return 1
+    version = getattr(machine, "machine_version", 1)
+    if not isinstance(version, int) or not 1 <= version <= MACHINE_VERSION_MAX:
+        raise ConfigurationError(
+            f"{name}.machine_version must be a whole number from 1 to {MACHINE_VERSION_MAX}, not {version!r}",
+            next_step="begin with 1, and add 1 for each change",
+        )
+    return int(version)

@@ -1,0 +1,84 @@
+"""A *trial* runs proposals on the leader, rolls them back, and gives their entries (docs/reference/machines.md)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any, NamedTuple
+
+from ...api.proposals.envelope import APPLIED, NOT_RUN, REJECTED, Recorded, Status, decode_version, encode_recorded
+from ...base.logs import get_logger
+from ...raft.core.entry import Entry, EntryKind
+from ..engine import Engine
+from .applier import CannotApply, Orders, ProposalApplier, has_effect
+from .batches import BATCH_RESULT_BYTES
+
+_LOG = get_logger("fencepost.embedding")
+
+TOO_LARGE = "its entry is too large"
+"""The reason for refusing a proposal begins with these words if its recorded entry would not fit in the log."""
+
+
+class Trial(NamedTuple):
+    proposals: Sequence[bytes]
+    first_index: int
+    """The index for the first proposal's context. Its entry will have this one or a higher one."""
+    term: int
+    time_ns: int
+    orders: Orders
+    entry_bytes_max: int
+    has_time: Callable[[], bool]
+
+    @property
+    def migration(self) -> int:
+        """If the first proposal is a migration, the version to which it leads, and otherwise 0."""
+        return decode_version(self.proposals[0]) or 0
+
+
+class Tried(NamedTuple):
+    entries: Sequence[bytes] = ()
+    """The recorded entries, in the order of the proposals. Any proposals that are left over need another trial."""
+    is_edited: bool = False
+    lost_to: Exception | None = None
+    """``is_edited`` and ``lost_to`` mean the same as in ``Batch``."""
+
+
+def run_trial(applier: ProposalApplier[Any, Any], machine: Engine, trial: Trial) -> list[bytes]:
+    """No batch may be open. The machine and the applier's replicated state are left as they were."""
+    entries: list[bytes] = []
+    base, size, migration, seen = applier.applied, 0, trial.migration, set[str]()
+    applier.orders = trial.orders
+    with machine._recording(trial.entry_bytes_max, migration=migration) as take_script:
+        for index, proposal in enumerate(trial.proposals, trial.first_index):
+            if entries and decode_version(proposal):
+                break
+            entry, goes_on = Entry(index, trial.term, EntryKind.EMBEDDED, trial.time_ns, proposal), not migration
+            try:
+                status, result, reason = executed = applier.try_out(entry, seen) or (NOT_RUN, b"", "")
+            except CannotApply as failure:
+                _LOG.error("apply_raised", error=failure.error, exc_info=failure.__cause__)
+                status, result, reason = executed = int(Status.ABANDONED), b"", failure.error
+                goes_on &= failure.is_clean
+            head, script = (proposal, trial.term, base, applier.version, trial.time_ns), take_script()
+            if status == APPLIED or has_effect(executed):
+                reason = "" if status == APPLIED else reason
+                data = encode_recorded(Recorded(*head, status, result, reason, script, applier.enqueued))
+                base += 1
+            else:
+                data = encode_recorded(Recorded(*head, status, b"", reason, b"", ()))
+            if len(data) > trial.entry_bytes_max:
+                # This proposal is refused, but its rows stay until the trial is rolled back. So the trial ends here,
+                # before another proposal can see them.
+                data, goes_on = encode_recorded(_too_large(head, len(data), trial)), False
+            entries.append(data)
+            size += len(data)
+            if not goes_on or size > BATCH_RESULT_BYTES or not trial.has_time():
+                break
+    return entries
+
+
+def _too_large(head: tuple[bytes, int, int, int, int], size: int, trial: Trial) -> Recorded:
+    reason = (
+        f"{TOO_LARGE}: with its SQL, result and commands it has {size} bytes, "
+        f"and the limit is {trial.entry_bytes_max} bytes; divide it"
+    )
+    return Recorded(*head, int(Status.ABANDONED) if trial.migration else REJECTED, b"", reason, b"", ())

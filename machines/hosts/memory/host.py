@@ -1,0 +1,157 @@
+"""The host of a machine in memory (``MachineHost``)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from typing import Any
+
+from ....api.status import Check
+from ....base.errors import ConfigurationError, NotFound, SnapshotFailed
+from ....raft.core.entry import Entry, Snapshot
+from ....raft.node.apply.staging import Captured, OnCaptured
+from ....raft.node.budget import BUDGET_NS
+from ....storage.failures import out_of_descriptors
+from ....storage.shortage import shortage_behind
+from ...applying.batches import Batch, Job, reaches_point, run_batch
+from ...applying.snapshot_head import Position
+from ...applying.trials import Trial, Tried
+from ..interface import Answer, Clearance, Query, Site
+from .state import EmbeddedMachine, Prepared
+
+STRIDE_ENTRIES = 16
+"""A batch looks at the time after this many entries. A look costs about as much as a simple command."""
+
+
+class MemoryHost:
+    keeps_files = False
+    damage = rewrite = state_space = None
+    batch_ns = BUDGET_NS
+    entry_ns_min = 0
+    refusal = ""
+    adopted_is_whole = True
+    is_closing = False
+    is_empty = True
+    stored = Position()
+
+    def __init__(self, applier: EmbeddedMachine[Any, Any], initial: Callable[[], Iterable[bytes]]) -> None:
+        """``initial`` gives a snapshot of the application's state from before the first entry."""
+        self.applier = applier
+        self._initial = initial
+
+    @property
+    def snapshot_bytes(self) -> int:
+        return self.applier.snapshot_bytes
+
+    @property
+    def stuck_queries(self) -> list[str]:
+        return []
+
+    def query_counts(self) -> dict[str, int]:
+        return {}
+
+    def file_bytes(self) -> dict[str, int]:
+        return {}
+
+    def checks(self) -> dict[str, Check]:
+        return {}
+
+    def admit(self, size: int) -> None:
+        pass
+
+    def prepare(self, chunks: Iterable[bytes]) -> Prepared:
+        return self.applier.prepare(chunks)
+
+    def adopt(self, prepared: Prepared) -> int:
+        self.applier.adopt(prepared)
+        return self.applier.version
+
+    def start(self, site: Site) -> None:
+        self._site = site
+
+    def install(self, snapshot: Snapshot | None, done: Callable[[str], None], *, is_wrong: bool) -> None:
+        done("")
+
+    def rewind(self, snapshot: Snapshot | None, done: Callable[[str], None]) -> None:
+        site, applier, runner = self._site, self.applier, self._site.make_runner("rebuilding")
+        ids = applier.ids
+
+        def load() -> tuple[Prepared | None, list[bytes]]:
+            prepared = site.read_snapshot(snapshot, applier.prepare) if snapshot else None
+            return (prepared, []) if prepared and prepared.head else (None, list(self._initial()))
+
+        def loaded(result: Any, error: BaseException | None) -> None:
+            if site.loop.stopped or applier.ids is not ids:  # A received snapshot has replaced the state meanwhile.
+                return
+            if isinstance(error, NotFound):
+                return done("the snapshot from which to rebuild the state was deleted")
+            if error is not None:
+                return site.loop.fail(error)
+            if result[0] is not None:
+                applier.adopt(result[0])
+            else:
+                applier.restore_application(result[1])
+                applier.forget_entries()
+            return done("")
+
+        runner.run(load, site.loop.guarded(loaded))
+        runner.stop()
+
+    def wants(self, job: Job) -> bool:
+        return True
+
+    def apply(self, job: Job, done: Callable[[Batch], None]) -> None:
+        applier, batch = self.applier, Batch(job.entries[-1].index)
+        apply = applier.apply if applier.intercept is None else self._intercepted
+        try:
+            run_batch(applier, job, batch, apply, lambda scan: None, STRIDE_ENTRIES, isolates_migrations=False)
+            if reaches_point(job, batch):
+                batch.digest = applier.state_digest()
+        except Exception as error:
+            if (shortage := shortage_behind(error)) is None:
+                raise
+            if not self._can_rewind():
+                raise out_of_descriptors(shortage, f"{applier.name}.apply") from error
+            batch = Batch(job.entries[0].index - 1, lost_to=error)
+        done(batch)
+
+    def _can_rewind(self) -> bool:
+        """Whether the state can be rebuilt from a snapshot and the log.
+
+        An empty snapshot suggests that ``snapshot`` and ``restore`` are stubs. A rebuild would then apply entries
+        twice.
+        """
+        with suppress(ConfigurationError):
+            return self.applier.program.abandons or self.snapshot_bytes > 0 or any(self._initial())
+        return False
+
+    def _intercepted(self, entry: Entry) -> bytes:
+        return (self.applier.intercept or self.applier.apply)(entry)
+
+    def try_out(self, trial: Trial, done: Callable[[Tried], None]) -> None:
+        raise AssertionError("only a SqliteMachine can run proposals on the leader")
+
+    def capture(self, whole: bool, clearance: Clearance, done: OnCaptured) -> None:
+        try:
+            outcome: Captured | SnapshotFailed = Captured(self.applier.snapshot())
+        except SnapshotFailed as error:
+            outcome = error
+        done(outcome)
+
+    def verify(self, ends: Callable[[], bool], done: Callable[[None], None]) -> None:
+        done(None)
+
+    def read(self, query: Query, staged_index: int) -> None:
+        if query.answer.done():
+            return
+        try:
+            answer: Answer = query.function(), staged_index, None
+        except Exception as error:  # This fails only the read.
+            answer = None, staged_index, error
+        query.answer.set_result(answer)
+
+    def stop(self) -> None:
+        pass
+
+    async def close(self) -> None:
+        pass

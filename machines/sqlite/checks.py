@@ -1,0 +1,48 @@
+"""What is done once to a file of unknown origin: a copy, or one that another release or SQLite has written."""
+
+from __future__ import annotations
+
+import sqlite3
+
+from ...base.errors import ConfigurationError
+from .connection import Connection
+from .failures import damaged, is_local
+from .tables import INTERNAL, quoted
+
+_COMPUTED_INDEXES = f"""SELECT DISTINCT i.name
+    FROM sqlite_master t, pragma_index_list(t.name) i, pragma_index_xinfo(i.name) k
+    WHERE t.type = 'table' AND t.rootpage AND k.key AND (i.partial OR k.cid = -2
+        OR upper(k.coll) NOT IN ('BINARY', 'NOCASE', 'RTRIM')
+        OR k.cid IN (SELECT cid FROM pragma_table_xinfo(t.name) WHERE hidden = 2)){INTERNAL}"""
+"""Those with a condition, an expression, a collation of the application or a virtual column."""
+
+
+def check_structure(db: Connection) -> None:
+    """Raise StateDamaged unless the file's trees are well formed.
+
+    SQLite reports that first, in one row. The other rows are about constraints and full-text indexes, which a program
+    can violate on every node. A page that is merely unused harms nobody.
+    """
+    try:
+        rows = db.own("PRAGMA main.quick_check").fetchall()
+    except sqlite3.Error as error:
+        if is_local(error) and error.sqlite_errorcode != sqlite3.SQLITE_CORRUPT_VTAB:
+            raise
+        return
+    title, *lines = str(rows[0][0]).splitlines()
+    if title.startswith("*** in database") and (faults := [each for each in lines if "never used" not in each]):
+        raise damaged(db.path, faults[0])
+
+
+def rebuild_computed_indexes(db: Connection) -> None:
+    """Another version of SQLite can compute other keys, and then it would not find those of the existing rows."""
+    for (name,) in db.own(_COMPUTED_INDEXES).fetchall():
+        try:
+            db.own(f"REINDEX main.{quoted(name)}")
+        except sqlite3.Error as error:
+            if is_local(error):
+                raise
+            raise ConfigurationError(
+                f"SQLite {sqlite3.sqlite_version} cannot rebuild the index {name} of {db.path}: {error}",
+                next_step="start the node with its earlier SQLite and on_connect, and correct the rows or the index",
+            ) from error

@@ -1,0 +1,312 @@
+"""The connection that is lent to the application, for one command or one view.
+
+It keeps the transaction out of the application's hands, and lets no state of the connection outlast the loan. It guards
+against mistakes, and is not a sandbox.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+import weakref
+from collections.abc import Callable
+from functools import partial
+from itertools import count
+from pathlib import Path
+from typing import Any, NamedTuple, NoReturn
+
+from ...base.errors import StorageError
+from ..hosts.disk.bookmarks import StateDamaged
+from .failures import code_of, is_local, storage_failure, suspected
+from .preparing import OnConnect, prepare
+from .statements import OWN_PREFIX as OWN_PREFIX
+from .statements import OWN_TRANSACTIONS, checked_verb, hides_inserts, inserted_table, refused, split
+
+ROW_TRIGGERS = f"{OWN_PREFIX}_rows_"
+"""How the names of the triggers begin that hash written rows."""
+LOCK_WAIT_S = 5.0
+"""How long a statement waits for a lock that another program holds."""
+CHECKED_CHARACTERS_MAX = 1 << 18
+"""The total length of the statements that a connection remembers as checked."""
+
+NO_ROWID = 2**63 - 1
+"""No row may have it."""
+
+_HIDES_INSERTS = "hides inserts"
+"""It stands in for the verb of such a statement."""
+ROW_VERBS = frozenset({_HIDES_INSERTS, "SELECT", "INSERT", "UPDATE", "DELETE", "REPLACE", "WITH", "VALUES"})
+Run = Callable[[sqlite3.Cursor, str, Any], object]
+_execute = sqlite3.Cursor.execute
+_new_cursor = sqlite3.Connection.cursor
+"""Only this method makes a connection forget its dead cursors. Calling their class would leak memory."""
+
+
+class Savepoint(NamedTuple):
+    name: str
+    written: int = 0
+    """The hash of the rows that the command had written by then."""
+    enqueued: int = 0
+    """How many commands it had enqueued."""
+    recorded: int = 0
+    """How many statements a trial had recorded for the proposal."""
+
+
+def _fetching(fetch: Callable[..., Any]) -> Any:
+    def guarded(self: Cursor, *arguments: Any, **named: Any) -> Any:
+        if (db := self.connection).is_interrupted:
+            db.fail(sqlite3.OperationalError(), self.sql)
+        try:
+            rows = fetch(self, *arguments, **named) if arguments or named else fetch(self)
+        except (sqlite3.Error, MemoryError) as error:
+            db.fail(error, self.sql)
+        if db.fault is not None:
+            raise db.fault
+        return rows
+
+    return guarded
+
+
+class Cursor(sqlite3.Cursor):
+    """Shows each error to its connection, before the application can catch it."""
+
+    __slots__ = ("own_rowid", "sql")
+    connection: Connection
+    sql: str
+    own_rowid: bool
+    """Whether SQLite's last rowid was ``NO_ROWID`` before the statement."""
+
+    def execute(self, sql: str, parameters: Any = (), /) -> Cursor:
+        return self.connection.run(_execute, self, sql, parameters)
+
+    def executemany(self, sql: str, parameters: Any, /) -> Cursor:
+        try:
+            return self.connection.run(sqlite3.Cursor.executemany, self, sql, self.connection.each_of(parameters))
+        finally:
+            self.sql = ""
+
+    def executescript(self, script: str, /) -> Cursor:
+        """Unlike the standard method, this one does not commit first."""
+        for statement in split(script):
+            for _ in self.execute(statement):
+                pass
+        return self
+
+    def close(self) -> None:
+        if not self.connection.is_interrupted:  # Otherwise another thread may be closing it.
+            super().close()
+
+    fetchone = _fetching(sqlite3.Cursor.fetchone)
+    fetchmany = _fetching(sqlite3.Cursor.fetchmany)
+    fetchall = _fetching(sqlite3.Cursor.fetchall)
+    __next__ = _fetching(sqlite3.Cursor.__next__)
+
+    @property
+    def lastrowid(self) -> int | None:
+        """None unless this statement made a rowid. SQLite would give an older one, which a restart forgets."""
+        if self.sql and self.own_rowid:
+            return None if (rowid := super().lastrowid) == NO_ROWID else rowid
+        table = inserted_table(self.sql) if self.sql and self.rowcount > 0 else None
+        return super().lastrowid if table and self.connection.compiles(f"SELECT _rowid_ FROM {table}") else None
+
+
+class Connection(sqlite3.Connection):
+    """Raises NotSupportedError for what is not allowed, and DataError for values that a statement cannot take."""
+
+    is_interrupted = False
+    """See ``interrupting.py``."""
+
+    def __init__(self, path: Path, mode: str, *, on_connect: OnConnect | None = None) -> None:
+        super().__init__(
+            f"{path.as_uri()}?mode={mode}", timeout=LOCK_WAIT_S, isolation_level=None, check_same_thread=False, uri=True
+        )
+        self.path = path
+        self.is_lent = False
+        self.failure: StorageError | None = None
+        self.refusal: Exception | None = None
+        """Why a callback has failed the running statement. SQLite does not pass its message on."""
+        self.fault: Exception | None = None
+        """Why the whole loan has failed, even if the application catches the error."""
+        self.numbers = count()
+        self.row_sum = self.kept_row_sum = 0
+        """The sum of the hashes of the rows written (``written.py``), and what is left of it if the statement fails."""
+        self._lacks_rowid = False
+        """Whether SQLite's last rowid is known to be ``NO_ROWID``."""
+        self._own_cursor = _new_cursor(self)
+        self.own = self._own_cursor.execute
+        """Runs one of fencepost's statements. The caller must fetch all of its rows."""
+        self._checked: dict[str, str] = {}
+        """The verb of each statement."""
+        self._checked_characters = 0
+        self._cursors: set[weakref.ref[Cursor]] = set()
+        super().set_authorizer(self._authorize)
+        try:
+            self.own("PRAGMA temp_store = FILE")  # Some builds would keep a sort of any size in memory.
+            self.added = prepare(self, on_connect)
+            """The functions that the connection lacked before version 2 of the rules."""
+        except BaseException:
+            Connection.dispose(self)
+            raise
+
+    def take_back(self) -> None:
+        """End the loan. A cursor with unread rows would block a commit, or show its old state to the next view."""
+        self.is_lent = False
+        if self._cursors:
+            self._close_cursors()
+        self.refusal = self.fault = None
+
+    def _close_cursors(self) -> None:
+        for reference in self._cursors.copy():  # A garbage collection on another thread may remove some.
+            if (cursor := reference()) is not None:
+                sqlite3.Cursor.close(cursor)
+        self._cursors.clear()
+
+    def savepoint(self, name: str) -> Savepoint:
+        """For a library's transactions within one loan. A reader has nothing to undo."""
+        return Savepoint(name)
+
+    def release(self, savepoint: Savepoint) -> None:
+        pass
+
+    def roll_back(self, savepoint: Savepoint) -> None:
+        """The savepoint stays open."""
+
+    def dispose(self) -> None:
+        self._own_cursor.close()  # SQLite keeps the files open and locked for as long as any statement exists.
+        super().close()
+
+    def cursor(self, factory: object = None) -> Cursor:  # type: ignore[override]
+        if factory is not None:
+            raise TypeError("db.cursor takes no factory, because fencepost must see each statement; wrap its cursor")
+        cursor = _new_cursor(self, Cursor)
+        cursor.sql = ""
+        return cursor
+
+    def execute(self, sql: str, parameters: Any = (), /) -> Cursor:
+        return self.run(_execute, _new_cursor(self, Cursor), sql, parameters)
+
+    def executemany(self, sql: str, parameters: Any, /) -> Cursor:
+        return self.cursor().executemany(sql, parameters)
+
+    def executescript(self, script: str, /) -> Cursor:
+        return self.cursor().executescript(script)
+
+    def run(self, method: Run, cursor: Cursor, sql: str, parameters: Any) -> Cursor:
+        if not self.is_lent:
+            raise self.failure or refused("keeping the connection", "use it only in the function that was given it")
+        cursor.sql, cursor.own_rowid, has_ended = sql, False, False
+        self.kept_row_sum, lacked_rowid, self._lacks_rowid = self.row_sum, self._lacks_rowid, False
+        try:
+            if (verb := self._checked.get(sql) or self._check(sql)) in ROW_VERBS:
+                own_rowid = verb is _HIDES_INSERTS and (lacked_rowid or self._forget_rowid())
+                method(cursor, sql, parameters)
+                cursor.own_rowid = own_rowid
+                has_ended = method is _execute and cursor.description is None
+            else:
+                self._run_other(verb, sql, partial(method, cursor, sql, parameters))
+        except BaseException as error:
+            self.row_sum = self.kept_row_sum
+            if isinstance(error, sqlite3.Error | OverflowError | UnicodeError | MemoryError):
+                self.fail(error, sql)
+            raise
+        finally:
+            if not has_ended:  # The cursor still holds its statement.
+                self._cursors.add(weakref.ref(cursor, self._cursors.discard))
+        if self.fault is not None:
+            raise self.fault
+        return cursor
+
+    def each_of(self, parameters: Any) -> Any:
+        """What ``executemany`` iterates over."""
+        return parameters
+
+    def verb_of(self, sql: str) -> str:
+        return self._checked.get(sql) or self._check(sql)
+
+    def _check(self, sql: str) -> str:
+        if (verb := self._checked_verb(sql)) in ROW_VERBS:
+            verb = self._checked[sql] = _HIDES_INSERTS if verb != "SELECT" and hides_inserts(sql) else verb
+            self._checked_characters += len(sql)
+            if self._checked_characters > CHECKED_CHARACTERS_MAX:
+                self._checked, self._checked_characters = {}, 0
+        return verb
+
+    def _checked_verb(self, sql: str) -> str:
+        return checked_verb(sql)
+
+    def _forget_rowid(self) -> bool:
+        """Returns whether SQLite's last rowid is now ``NO_ROWID``."""
+        return False
+
+    def _run_other(self, verb: str, sql: str, run: Callable[[], object]) -> None:
+        """Run a statement that does not read or write rows."""
+        run()
+
+    def fail(self, error: Exception, sql: str) -> NoReturn:
+        """Raise what the application should see in place of ``error``."""
+        refusal, self.refusal = self.refusal, None
+        if (refusal := self.fault or refusal) is not None:
+            raise refusal from refusal.__cause__
+        if is_local(error):
+            raise self._local_failure(error) from error
+        if self._is_caused_by_value(error, sql):
+            raise sqlite3.DataError(str(error)) from error
+        raise error
+
+    def _local_failure(self, error: Exception) -> Exception:
+        if code_of(error) == sqlite3.SQLITE_READONLY:
+            return refused("writing in a query", "write in apply, through a proposal")
+        failure = storage_failure(error, self.path)
+        self.failure = suspected(self.path, error) if isinstance(failure, StateDamaged) else failure
+        return self.failure  # The query may catch it, and the node must know.
+
+    def _is_caused_by_value(self, error: Exception, sql: str) -> bool:
+        return False
+
+    def compiles(self, sql: str) -> bool:
+        try:
+            # The number avoids the cache, whose statement could be from an earlier schema.
+            _new_cursor(self).execute(f"EXPLAIN /* {next(self.numbers)} */ {sql}").close()
+        except (sqlite3.Error, MemoryError) as error:
+            if is_local(error):
+                raise self._local_failure(error) from error
+            return isinstance(error, sqlite3.ProgrammingError)  # Only the parameters are missing.
+        return True
+
+    def _authorize(
+        self, action: int, first: str | None, second: str | None, database: str | None, trigger: str | None
+    ) -> int:
+        if not self.is_lent or (trigger is not None and trigger.startswith(OWN_PREFIX)):
+            return sqlite3.SQLITE_OK
+        if refusal := self._objection(action, (first or "").lower(), second or "", database):
+            self.refusal = refusal
+            return sqlite3.SQLITE_DENY
+        return sqlite3.SQLITE_OK
+
+    def _objection(self, action: int, name: str, detail: str, database: str | None) -> Exception | None:
+        """SQLite asks this about each action of a statement, when it compiles the statement."""
+        if action == sqlite3.SQLITE_INSERT and database == "temp":
+            return refused("a temporary table, view or trigger", "a restart would lose it")
+        return None
+
+
+def _forbid(names: str, why: str) -> None:
+    for name in names.split():
+
+        def refuse(*arguments: object, what: str = name, **named: object) -> NoReturn:
+            raise refused("`with db:`" if what == "__enter__" else f"db.{what}", why)
+
+        standard = getattr(sqlite3.Connection, name, None)
+        if callable(standard):
+            setattr(Connection, name, refuse)
+        elif standard is not None:
+            setattr(Connection, name, property(refuse if name == "total_changes" else standard.__get__, refuse))
+
+
+_forbid("commit rollback close __enter__ isolation_level autocommit interrupt", OWN_TRANSACTIONS)
+_forbid("row_factory", "the connection is shared; set it on a cursor")
+_forbid("total_changes", "it differs between nodes; use a cursor's rowcount")
+_forbid("blobopen backup serialize deserialize", "use SQL statements")
+_forbid(
+    "text_factory create_function create_aggregate create_window_function create_collation set_authorizer setlimit "
+    "set_progress_handler setconfig enable_load_extension load_extension",
+    "it would change the connection for later proposals, until a restart; add functions in on_connect",
+)

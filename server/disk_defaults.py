@@ -1,0 +1,29 @@
+"""A node with a machine on disk keeps a shorter log by default.
+
+Its snapshots are cheap, because they only sync the machine. So the log decides its memory and its time to start.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import TypeVar
+
+from .config.settings import NodeConfiguration, SnapshotsConfiguration, StorageConfiguration
+
+S = TypeVar("S", StorageConfiguration, SnapshotsConfiguration)
+
+
+def with_short_log(configuration: NodeConfiguration) -> NodeConfiguration:
+    """Change the settings that have their default values. The retained entries stay: they spare a follower a copy."""
+    return replace(
+        configuration,
+        storage=_defaulting(configuration.storage, segment_bytes=8 << 20, window=10_000, window_payload_bytes=8 << 20),
+        snapshots=_defaulting(configuration.snapshots, entries=20_000, payload_bytes=16 << 20, chunk_bytes=1 << 20),
+    )
+
+
+def _defaulting(section: S, **values: int) -> S:
+    usual = type(section)()
+    return replace(
+        section, **{name: new for name, new in values.items() if getattr(section, name) == getattr(usual, name)}
+    )

@@ -1,0 +1,289 @@
+"""The state, the events and the actions of :func:`~.step.step`. They hold kinds, ids and numbers, and no sentences."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from enum import Enum, auto
+
+from msgspec import Struct
+
+from ...base.token import FencingToken
+from ...outbox.resource import Guarantee
+from ...outbox.state.codec import Losses
+from ...outbox.state.loss_table import CommandLoss, LossTable, Lost
+from ...outbox.state.record import CommandRecord
+from ...raft.node.apply.counterparts import Counterpart, Disagreement
+from ..table import Owner, SourceState, Stamp
+
+_NO_RECORD = Counterpart()
+
+
+RELEASE_KEY = "release"
+"""The key of the record that releases a held cluster. In that record, ``incarnation`` is the released incarnation, and
+``accepted`` has the sources that the operator has released unchecked, which the leader does not wait for."""
+
+
+def source_key(name: str) -> str:
+    return f"source {name}"
+
+
+def resource_key(name: str) -> str:
+    return f"resource {name}"
+
+
+def server_key(resource: str) -> str:
+    """The record of the server on which a resource's ledger was last checked. See ``servers``."""
+    return f"server {resource}"
+
+
+def new_rows_key(source: str) -> str:
+    """The record of the operator's word that rows may reuse the ids of the losses up to the stamp ``issued``."""
+    return f"new-rows {source}"
+
+
+class LogState(Struct, frozen=True):
+    """The log's side of every decision."""
+
+    owner: Owner
+    """The cluster's id, and the highest token that this log has issued."""
+    level: int = 1
+    index: int = 0
+    now_ns: int = 0
+    records: Mapping[str, Counterpart] = {}
+    losses: LossTable = LossTable()
+    guarantees: Mapping[str, Guarantee] = {}
+    """The guarantee of each resource that this node defines."""
+    vanished: Collection[str] = ()
+    """The sources that were once read, and that this node does not define."""
+    has_scopes: bool = False
+
+    def record(self, key: str) -> Counterpart:
+        return self.records.get(key, _NO_RECORD)
+
+    def disagreements(self) -> list[tuple[str, Disagreement]]:
+        return [(key, each) for key, record in self.records.items() for each in record.disagreements]
+
+
+# -- events ---------------------------------------------------------------------------------------
+
+
+class NodeStarts(Struct, frozen=True):
+    """A lone node is about to start. It has not applied its log, so ``LogState.now_ns`` is that of its last entry."""
+
+    name: str
+    source: SourceState
+
+
+class SourceRead(Struct, frozen=True):
+    """A relay has read its source's claim and stamp, and has taken no row since."""
+
+    name: str
+    source: SourceState
+    inherited: int = 0
+    """How many commands this leader found unfinished. A newer copy of the log may have executed or cancelled them."""
+    oldest_ns: int = 0
+    """When the oldest unfinished command was submitted."""
+    forgotten_ns: int = 0
+    """Commands that finished up to this time may be forgotten."""
+    recovered: int | None = None
+    """After :class:`ReadKeptRows`, how many rows that has brought back."""
+
+
+class RowsChecked(Struct, frozen=True):
+    """A part of the result of :class:`CheckRows`: whether the table has each of these commands' row or cancellation."""
+
+    name: str
+    lost: Lost
+    present: Mapping[str, bool]
+
+
+class LossesReviewed(Struct, frozen=True):
+    """The source has the stamp ``serial``. Each loss comes with the serial after which the log took what is lost."""
+
+    name: str
+    serial: int
+    losses: Sequence[tuple[CommandLoss, int]]
+
+
+class KnownRowRead(Struct, frozen=True):
+    """A row of the source has the id of this command."""
+
+    name: str
+    command: CommandRecord
+
+
+class ReusedIdRead(Struct, frozen=True):
+    """A row has the id of this command, and either the command's row is lost or a redone handler has enqueued it."""
+
+    command: CommandRecord
+    has_same_content: bool
+    redone_index: int
+    """If a handler that was executed again has enqueued the row, the log index of its first execution; else 0."""
+    is_cancelled: bool
+    """Whether the source has a cancellation of that id."""
+
+
+class LedgerAnswered(Struct, frozen=True):
+    name: str
+    server: str
+    sources: Mapping[str, str]
+    """By source, the server on which this leader has last compared it; empty if it has not."""
+    confirmed: Collection[str]
+    """The sources whose addresses have still led there since the ledger has reached its server."""
+
+
+class StampWanted(Struct, frozen=True):
+    """The commands of ``rows`` rows are committed, and the table has the stamp ``stored``."""
+
+    name: str
+    stored: Stamp
+    rows: int
+    unfinished: int
+    holder: str
+    keep_ns: int = 0
+    remembers_from: int = 0
+
+
+class StampStored(Struct, frozen=True):
+    name: str
+    stamp: Stamp
+
+
+class ClaimRefused(Struct, frozen=True):
+    """A resource has refused this leader. ``fence`` is its token if known, and ``active`` the last one in the log."""
+
+    name: str
+    fence: FencingToken | None
+    active: FencingToken | None
+    by_member: bool
+    """Whether the fence's holder ran on one of this cluster's data directories, or on a copy of one."""
+    inherited: int
+
+
+class ClaimAccepted(Struct, frozen=True):
+    name: str
+    has_ledger: bool
+
+
+class DispatchWanted(Struct, frozen=True):
+    unanswered: Collection[str] = ()
+    """After a start of all nodes, the sources that have neither answered nor failed."""
+    unread: Collection[str] = ()
+    """After a restore, the sources whose kept rows have not been read."""
+    checking: Collection[str] = ()
+    """The sources that have gone back in time, and whose lost rows are not all recorded yet."""
+    patient: bool = False
+    """Whether the leader is still new enough to wait for a silent source."""
+    undelivered: Collection[str] = ()
+    """After a release, the sources whose waiting cancellations have not been delivered."""
+
+
+class CommandDue(Struct, frozen=True):
+    command: CommandRecord
+
+
+class OperatorAccepts(Struct, frozen=True):
+    name: str
+    """A source or a resource; empty for all."""
+    takes_new_rows: bool = False
+
+
+Event = (
+    NodeStarts
+    | SourceRead
+    | RowsChecked
+    | LossesReviewed
+    | KnownRowRead
+    | ReusedIdRead
+    | LedgerAnswered
+    | StampWanted
+    | StampStored
+    | ClaimRefused
+    | ClaimAccepted
+    | DispatchWanted
+    | CommandDue
+    | OperatorAccepts
+)
+
+# -- actions, each of which begins when the one before it is durable ------------------------------
+
+
+class Why(Enum):
+    DISAGREEMENT = auto()
+    OTHER_CLUSTER = auto()
+    KEPT_DIRECTORY = auto()
+    COMPARING = auto()
+    KEPT_ROWS_UNREAD = auto()
+    CANCELLATIONS_UNREAD = auto()
+    ROW_LOST = auto()
+    ID_OF_LOST_ROW = auto()
+    ID_MAY_BE_REUSED = auto()
+    EFFECT_LOST = auto()
+    SERVER_UNCOMPARED = auto()
+    SERVERS_DIFFER = auto()
+
+
+class Refuse(Struct, frozen=True):
+    """What the event has asked for must not happen. ``key`` names the counterpart that is the cause."""
+
+    why: Why
+    key: str = ""
+    disagreement: Disagreement | None = None
+    source: SourceState = SourceState()
+    operation_id: str = ""
+
+
+class Store(Struct, frozen=True):
+    """Commit this record. That may be skipped if the log has it, unless the entry has to prove that this node leads."""
+
+    key: str
+    record: Counterpart
+    proves_leadership: bool = False
+
+
+class Claim(Struct, frozen=True):
+    """Replace the table's claim by this leader's."""
+
+
+class ReadKeptRows(Struct, frozen=True):
+    """Enter the rows that were kept after the stamp ``since``, and then compare again."""
+
+    since: int
+
+
+class CheckRows(Struct, frozen=True):
+    """Look for the rows that the log has taken from one of ``tables`` since the stamp ``serial`` was issued."""
+
+    tables: Collection[int]
+    serial: int
+    since_ns: int
+    """Their commands were not submitted before this time."""
+    went_back: bool
+    """Whether the source is known to have lost a stamp."""
+
+
+class RenewStamp(Struct, frozen=True):
+    """Store a new stamp before any row is taken. If the feature level allows none, store ``fallback`` instead."""
+
+    fallback: Stamp | None
+
+
+class UseStamp(Struct, frozen=True):
+    stamp: Stamp
+
+
+class StepDown(Struct, frozen=True):
+    """Let elections raise the term beyond the fence's."""
+
+
+class Rename(Struct, frozen=True):
+    """The row asks for other work than the command. Give it this id, and read it again."""
+
+    operation_id: str
+
+
+class Repeat(Struct, frozen=True):
+    """Delete the row, because the command stands for it."""
+
+
+Action = Refuse | Store | Losses | Claim | ReadKeptRows | CheckRows | RenewStamp | UseStamp | StepDown | Rename | Repeat

@@ -1,0 +1,128 @@
+"""Decides which of the endings that the sources have kept belongs to a command of a restored log.
+
+Restoring an ending creates its follow-up again. Each kept ending therefore names its follow-up, so that the follow-up's
+own ending can be restored too. The answers do not depend on how far the restore has got, so the next leader finds the
+same ones.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+
+import msgspec
+
+from ..outbox.state.command_state import CommandState
+from ..outbox.state.follow_up_ids import incarnation_of, is_stable_id
+from ..outbox.state.machine import OutboxMachine
+from ..outbox.state.on_end import MACHINE, is_follow_up_id, is_timer
+from ..outbox.state.record import FINAL, CommandRecord
+from .ending_entries import REDRIVEN
+from .ending_rows import DIGEST_BYTES, Ending, superseded_follow_up, unfinished_follow_up
+from .renamed_follow_ups import RenamedFollowUps
+
+
+class Report(msgspec.Struct):
+    """What a follow-up says about its command."""
+
+    command_id: str
+    state: CommandState
+
+
+def report_in(command: CommandRecord) -> Report | None:
+    try:
+        return msgspec.json.decode(command.payload, type=Report) if is_follow_up_id(command.operation_id) else None
+    except (msgspec.DecodeError, UnicodeError, RecursionError):
+        return None  # Earlier versions let clients submit ids of the same form.
+
+
+class KeptEndings:
+    """``written_ns`` tells when the latest kept row with an id was written, and returns 0 if there is none."""
+
+    def __init__(self, machine: OutboxMachine, written_ns: Callable[[str], int]) -> None:
+        self._machine = machine
+        self._written_ns = written_ns
+        self._latest: dict[str, Ending] = {}
+        self._displaced: dict[tuple[str, bytes], Ending] = {}
+        """By id and digest: the endings of commands whose id was used again after the retention."""
+        self._renamed = RenamedFollowUps(machine, self._latest)
+        self.eventful: dict[str, None] = {}
+        """The ids with an ending that is no plain success."""
+        self.wanted: set[str] = set()
+        """The ids whose successes are still to come and are needed, although the log may lack their commands."""
+
+    def add(self, endings: Iterable[Ending]) -> None:
+        """Drops the plain successes that concern nothing in the log, such as those of clients' later commands."""
+        machine, wanted = self._machine, self.wanted
+        for ending in endings:
+            known = self._latest.get(name := ending.id)
+            if not ending.is_plain:
+                self.eventful[name] = None
+            elif not (known or name in wanted or name in machine.by_id or machine.archive.may_hold(name)):
+                continue
+            wanted.discard(name)
+            if ending.follow_up and ending.follow_up not in self._latest:
+                wanted.add(ending.follow_up)
+            self._latest[name] = self._later(known, ending) if known else ending
+
+    def _later(self, known: Ending, ending: Ending) -> Ending:
+        older, newer = (known, ending) if known.order <= ending.order else (ending, known)
+        if not older.is_of(newer.digest):
+            key = older.id, older.digest[:DIGEST_BYTES]
+            if self._displaced.get(key, older).order <= older.order:
+                self._displaced[key] = older
+        else:
+            self._renamed.note(older, newer)
+        return newer
+
+    def find(self, name: str, digest: bytes) -> Ending | None:
+        """The latest ending with this id and digest. The digest of a follow-up changes if a result is corrected."""
+        ending = self._latest.get(name)
+        if ending is None or ending.is_of(digest) or is_follow_up_id(name):
+            return ending
+        return self._displaced.get((name, digest[:DIGEST_BYTES]))
+
+    def is_done(self, name: str, digest: bytes) -> bool:
+        """Whether the command and all its follow-ups had succeeded."""
+        ending = self.find(name, digest)
+        while ending and ending.state is CommandState.SUCCEEDED:
+            if not ending.follow_up:
+                return True
+            ending = self._latest.get(ending.follow_up)
+        return False
+
+    def own(self, command: CommandRecord) -> Ending | None:
+        """The ending under the command's own id, unless the command was submitted or redriven after it."""
+        name = command.operation_id
+        if name not in self._latest or not (ending := self.find(name, command.digest)):
+            return None
+        is_delivered = command.resource == MACHINE and ending.state is CommandState.SUCCEEDED
+        if is_delivered or is_timer(command.resource, command.effect):
+            return None  # The machine has gone back with the log.
+        written_ns, window_ns = self._written_ns(name), self._machine.retention.age_limit_ns
+        if ending.state in FINAL and window_ns and written_ns > ending.time_ns + window_ns:
+            return None  # That row was no repeat, because the command had been forgotten.
+        if written_ns and command.lane_position == command.index:
+            return ending  # A command from a kept row is older than its submission to this log.
+        start = next((row for row in command.history if row.index >= command.lane_position), None)
+        return ending if not start or start.time_ns <= ending.time_ns or start.note.endswith(REDRIVEN) else None
+
+    def of_follow_up(self, command: CommandRecord) -> Ending | None:
+        """For a follow-up that a restore has created, the latest state that it had in the earlier incarnation.
+
+        A restore can move a command through a state that it never really had, such as in doubt before its success is
+        restored. The follow-up for such a state is cancelled.
+        """
+        if command.resource == MACHINE or not (report := report_in(command)):
+            return None
+        origin = self._machine.commands.get(report.command_id)
+        ending = (self.of_follow_up(origin) or self.own(origin)) if origin else self._latest.get(report.command_id)
+        if ending is None or (name := ending.follow_up) is None:
+            return None
+        is_reported = bool(name) and report.state is ending.reported
+        if not is_stable_id(command.operation_id) or (is_reported and name != command.operation_id):
+            return self._renamed.ending_for(command, report.state, origin, ending, name)
+        if incarnation_of(self._machine, command) <= ending.incarnation:
+            return None  # The backup had this follow-up.
+        if is_reported:
+            return self._latest.get(name) or unfinished_follow_up(ending)
+        return superseded_follow_up(ending, origin)

@@ -1,0 +1,207 @@
+"""Keeps a restore from repeating follow-ups in backups and clusters below feature level 8, where it changes their ids.
+
+A follow-up with a positional id (see ``outbox/state/follow_up_ids.py``) gets a new one when its command ends again, so
+its resource cannot recognise the repeat. With ``keep_rows``, four measures make up for that:
+
+- :class:`WaitForEndings` starts a follow-up only once a source has stored the ending that names it.
+- :class:`RenamedFollowUps` gives the new follow-up the ending of the old one, its *predecessor*.
+- A predecessor without a kept ending may have succeeded in the last moment. :func:`note_predecessors` writes its id
+  into the log, and :class:`Predecessors` looks that up in the ledger, after the claim and before the activation.
+- :func:`held_for_copy` holds the follow-ups that a restored copy of the cluster would repeat.
+
+A follow-up with a stable id needs none of this, unless a kept ending names another id for it. That happens if the level
+was raised after the backup, or if a kept row enters the restored log in a later round (see ``outbox/state/rounds.py``).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Collection, Mapping
+
+from msgspec.structs import replace
+
+from ..base.levels import STABLE_IDS_LEVEL
+from ..base.token import FIRST_INCARNATION, FencingToken
+from ..outbox.capabilities import Success, capabilities
+from ..outbox.dispatch.calls.batch import attempt_of, checked_answer, in_parts
+from ..outbox.dispatch.calls.timeouts import ANSWER_TIMEOUT_S, bounded
+from ..outbox.resource import Attempt, Found, Resource, is_queryable
+from ..outbox.state.codec import OMITTED_RESULT, TIME_NS_MAX, Dispatch, DispatchRow, OutboxEntry, Outcome, OutcomeRow
+from ..outbox.state.command_state import CommandState
+from ..outbox.state.follow_up_ids import incarnation_of, is_stable_id
+from ..outbox.state.follow_ups import origin_of
+from ..outbox.state.on_end import MACHINE
+from ..outbox.state.record import CommandRecord
+from ..outbox.state.state import OutboxState
+from ..outbox.state.transitions import AttemptVerdict
+from .agreement.events import LogState, Refuse, Why, source_key
+from .agreement.step import is_behind
+from .ending_rows import Ending, superseded_follow_up, unfinished_follow_up
+
+HOLD_S = 2.0
+"""How long follow-ups wait for a source that stores no ending, and does not fail either."""
+REPLACES = "not executed yet: before the restore it was "
+"""Starts the error of a restored follow-up, and is followed by the ids of its predecessors."""
+PAGE = 256
+
+
+def may_be_renamed(machine: OutboxState, level_index: int) -> bool:
+    """Whether a restore may give this log's new follow-ups other ids.
+
+    That is so below feature level 8. It stays so for one retention period after the level was raised at the index
+    ``level_index``, because an older backup, which still has the lower level, may be restored. The first round can be
+    very short, so that period has certainly passed only when the second round has ended.
+    """
+    if machine.level < STABLE_IDS_LEVEL:
+        return True
+    return bool(machine.incarnations) and machine.incarnations[0][0] < level_index and machine.rounds.current < 2
+
+
+class WaitForEndings:
+    """Delays a follow-up until a source has stored its command's ending.
+
+    If the follow-up ran earlier, a restored log would not know of it, and would run it again.
+    """
+
+    def __init__(self, node_loop: asyncio.AbstractEventLoop) -> None:
+        self._node_loop = node_loop
+        self._stored_ns = 0
+        self._waiting: tuple[asyncio.TimerHandle, Callable[[], None]] | None = None
+        """The timer that ends the wait if no write does, and the function to call when the wait has ended."""
+        self._is_late = False
+
+    def unkept_from_ns(self, then: Callable[[], None]) -> int:
+        """The time up to which endings have been stored. ``then`` is called when that time changes."""
+        if self._is_late:
+            return TIME_NS_MAX
+        self._waiting = self._waiting or (self._node_loop.call_later(HOLD_S, self._end, True), then)
+        return self._stored_ns
+
+    def stored(self, until_ns: int) -> None:
+        self._stored_ns = until_ns
+        self._end(False)
+
+    def _end(self, is_late: bool) -> None:
+        self._is_late = is_late
+        if self._waiting:
+            (timer, then), self._waiting = self._waiting, None
+            timer.cancel()
+            then()
+
+
+class RenamedFollowUps:
+    """``latest`` has the latest kept ending of each id."""
+
+    def __init__(self, machine: OutboxState, latest: Mapping[str, Ending]) -> None:
+        self._machine, self._latest = machine, latest
+        self._earlier_ids: dict[str, str] = {}
+        """The ids that follow-ups had before an earlier restore, which may not have stored all endings again."""
+
+    def note(self, older: Ending, newer: Ending) -> None:
+        """Call this with two kept endings of one command."""
+        if older.follow_up and newer.follow_up and older.follow_up != newer.follow_up:
+            is_same = (older.state, older.reported) == (newer.state, newer.reported)
+            if is_same and older.incarnation < newer.incarnation:
+                self._earlier_ids[newer.follow_up] = older.follow_up
+
+    def ending_for(
+        self, command: CommandRecord, reported: CommandState, origin: CommandRecord | None, ending: Ending, name: str
+    ) -> Ending | None:
+        """The latest state of a follow-up's predecessor. Its ``id`` lists the ids that the follow-up has had.
+
+        ``ending`` is the kept ending of the command ``origin``, and ``name`` is the follow-up of that ending.
+        """
+        is_new = bool(name) and name not in self._machine.commands
+        if command.operation_id in self._latest or incarnation_of(self._machine, command) <= ending.incarnation:
+            return self._of_copy(command, reported, origin, ending, name) if origin and is_new else None
+        if is_new and reported is ending.reported:
+            names = [name]
+            # Restores that alternate between two logs rename a follow-up back and forth.
+            while names[-1] not in self._latest and self._earlier_ids.get(names[-1], name) not in names:
+                names.append(self._earlier_ids[names[-1]])
+            return replace(self._latest.get(names[-1]) or unfinished_follow_up(ending), id=" ".join(names))
+        return superseded_follow_up(ending, origin)
+
+    def _of_copy(
+        self, command: CommandRecord, reported: CommandState, origin: CommandRecord, ending: Ending, name: str
+    ) -> Ending | None:
+        """For a follow-up that this log had before a restored copy gave its command the follow-up ``name``.
+
+        The other log may have had both, so that ``name`` reports a later ending. It would then have finished this one
+        first. So only a success of ``name`` counts, and only for a follow-up that has not failed.
+        """
+        own, theirs = self._latest.get(command.operation_id), self._latest.get(name)
+        is_later = ending.incarnation > (own.incarnation if own else incarnation_of(self._machine, command))
+        is_own_past = any(number == ending.incarnation for _, number in self._machine.incarnations)
+        is_id_reused = origin.index > command.index
+        if not is_later or is_own_past or is_id_reused or command.state in (CommandState.DEAD, CommandState.FAILED):
+            return None
+        delivered = theirs if theirs and theirs.state is CommandState.SUCCEEDED else None
+        if reported is ending.reported:
+            return delivered or (None if own else replace(unfinished_follow_up(ending), id=name))
+        return superseded_follow_up(ending, origin) if delivered and not own else None
+
+
+def note_predecessors(command: CommandRecord, ids: list[str], token: FencingToken) -> list[OutboxEntry]:
+    """The entries that write these ids into the follow-up's error, by means of an attempt that is never executed."""
+    named = command.error.removeprefix(REPLACES).split() if command.error.startswith(REPLACES) else []
+    if not (more := [each for each in ids if each not in (command.operation_id, *named)]):
+        return []
+    attempt = DispatchRow(command.index, command.attempt + 1)
+    row = OutcomeRow(*attempt, AttemptVerdict.NOT_ATTEMPTED, b"", REPLACES + " ".join([*named, *more]), 0)
+    return [Dispatch(command.resource, token, [attempt]), Outcome(command.resource, token, [row])]
+
+
+class Predecessors:
+    """Serves one claim. :meth:`look_up` runs on the resources' loop."""
+
+    def __init__(self, state: OutboxState, resource: Resource, token: FencingToken) -> None:
+        self._resource = resource
+        waiting = state.pending.get(resource.name, {}) if token.incarnation > FIRST_INCARNATION else {}
+        self._asked = [
+            (each.index, attempt_of(each, each.attempt)._replace(operation_id=name))
+            for each in (waiting.values() if state.incarnations else ())
+            if each.error and each.error.startswith(REPLACES)
+            for name in each.error.removeprefix(REPLACES).split()
+        ]
+
+    async def look_up(self) -> list[Outcome]:
+        """The successes of the follow-ups whose predecessors were applied. No ledger has them under their new ids."""
+        resource, applied = capabilities(self._resource), list[OutcomeRow]()
+        for first in range(0, len(self._asked) if resource._has_ledger else 0, PAGE):
+            page = self._asked[first : first + PAGE]
+            successes = [Success(attempt.operation_id, attempt.lane, 0, 0) for _, attempt in page]
+            async with bounded(ANSWER_TIMEOUT_S, f"the ledger of resource {self._resource.name!r}"):
+                answers = await resource._look_up_successes(successes)
+            for (index, attempt), found in zip(page, answers, strict=True):
+                if found is Found.APPLIED:
+                    result = await self._result_of(attempt)
+                    applied.append(OutcomeRow(index, attempt.number, AttemptVerdict.SUCCEEDED, result, "", 0))
+        return [Outcome(self._resource.name, FencingToken(0, 0), rows) for rows in in_parts(applied) if rows]
+
+    async def _result_of(self, attempt: Attempt) -> bytes:
+        """A ledger tells the result only if the payload is the same. It differs for the follow-up of a follow-up."""
+        if not is_queryable(resource := self._resource):
+            return OMITTED_RESULT
+        async with bounded(ANSWER_TIMEOUT_S, f"resource {resource.name!r} to a query"):
+            answer = checked_answer(resource.name, await resource.query(attempt))
+        return answer.result if answer.found is Found.APPLIED else OMITTED_RESULT
+
+
+def held_for_copy(
+    machine: OutboxState, log: LogState, command: CommandRecord, keeping: Collection[str]
+) -> Refuse | None:
+    """The reason to hold a follow-up that a restored copy would repeat under another id.
+
+    Once the copy has claimed a source, this log can store no ending there. The copy therefore ends the command again.
+    """
+    if not keeping or is_stable_id(command.operation_id) or command.resource == MACHINE:
+        return None
+    if not (name := origin_of(command)):
+        return None
+    origin_index = origin.index if (origin := machine.commands.get(name)) else 0
+    for key, found in log.disagreements():
+        is_claimed = is_behind(log, found) and found.seen_incarnation > log.owner.incarnation
+        if is_claimed and origin_index <= found.index and key in map(source_key, keeping):
+            return Refuse(Why.DISAGREEMENT, key, found)
+    return None

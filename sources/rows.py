@@ -1,0 +1,101 @@
+"""Converts a row of the outbox table to a command, or to a cancellation."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from datetime import UTC, datetime
+from decimal import Decimal
+from typing import Any
+
+from ..base import values
+from ..base.errors import CommandInvalid
+from ..base.times import moment_ns
+from ..outbox.state.codec import PAYLOAD_BYTES_MAX, TIME_NS_MAX, Command, check_command, check_note, with_metadata
+from .handler_rows import REDONE
+from .table import CANCELLED, METADATA_CHARACTERS_MAX, Row
+
+THROUGH_SOURCE = "cancelled through source"
+_UNDECODED = re.compile(r"[\udc80-\udcff]")
+_UNIX_SECONDS = re.compile(r"\d{9,10}(\.\d+)?|\d+\.\d+")
+"""Matches a Unix timestamp. An integer needs nine or ten digits, because eight digits are a date such as 20260131."""
+
+
+def command_of(row: Row) -> Command:
+    """Convert a row. Raises :class:`CommandInvalid`."""
+    if row.payload is None:
+        raise CommandInvalid(f"the payload is too large; the limit is {PAYLOAD_BYTES_MAX} bytes")
+    try:
+        payload = values.encode(values.parse(row.payload, unique_keys=True))
+        command = Command(row.operation_id, row.resource, row.effect, row.lane, payload)
+        if row.not_before or row.deadline or row.metadata:
+            times = _time_ns("not_before", row.not_before), _time_ns("deadline", row.deadline)
+            command = with_metadata(Command(*command[:5], *times), _metadata(row.metadata))
+        check_command(command)
+    except (values.InvalidValue, CommandInvalid) as error:
+        if any(isinstance(cell, str) and _UNDECODED.search(cell) for cell in row):
+            why = "its text cannot be converted to UTF-8; check the encoding that the writer uses"
+            raise CommandInvalid(why) from None
+        if isinstance(error, CommandInvalid):
+            raise
+        raise CommandInvalid(f"invalid payload: {error}") from None
+    return command
+
+
+def marked(note: str) -> str:
+    """The error that makes a command's row its own cancellation. It is ASCII, which any database can hold."""
+    return CANCELLED + json.dumps(note)
+
+
+def note_of_source(source: str) -> str:
+    return f"{THROUGH_SOURCE} {source!r}"
+
+
+def notes_of(source: str, cancellations: Iterable[Sequence[Any]]) -> dict[str, str]:
+    """The notes for these (row id, operation id, error). An invalid id is left out, so that its row is refused."""
+    notes = {}
+    for _, operation_id, error in cancellations:
+        with suppress(CommandInvalid):
+            check_command(Command(operation_id, "-", "-", "", b""))
+            notes[operation_id] = note_of_source(source)
+            with suppress(ValueError):
+                check_note(note := str(json.loads((error or "").removeprefix(CANCELLED))))
+                notes[operation_id] = note
+    return notes
+
+
+def _time_ns(column: str, text: str | None) -> int:
+    """Reads Unix seconds or ISO 8601. A time without a zone is in UTC, as SQLite's own functions return it."""
+    if not (text := (text or "").strip()):
+        return 0
+    if _UNIX_SECONDS.fullmatch(text):
+        time_ns = max(int(Decimal(text) * 10**9), 1)
+    else:
+        try:
+            moment = datetime.fromisoformat(text.upper())
+        except ValueError:
+            raise CommandInvalid(f"{column} {text!r:.60} is not a time such as 2026-01-31T12:00:00Z") from None
+        time_ns = moment_ns(moment if moment.tzinfo else moment.replace(tzinfo=UTC), 0)
+    if time_ns >= TIME_NS_MAX:
+        raise CommandInvalid(f"{column} {text!r:.60} is too far in the future")
+    return time_ns
+
+
+def _metadata(text: str | None) -> dict[str, str] | None:
+    """Parse the metadata column.
+
+    Null values are dropped, since SQL's JSON functions emit one for each NULL argument.
+    """
+    if not text or text.isspace():
+        return None
+    if len(text) > METADATA_CHARACTERS_MAX:
+        raise CommandInvalid(f"the metadata is longer than {METADATA_CHARACTERS_MAX} characters")
+    try:
+        found = values.parse(text, unique_keys=True)
+    except values.InvalidValue as error:
+        raise CommandInvalid(f"invalid metadata: {error}") from None
+    if found is not None and not isinstance(found, dict):
+        raise CommandInvalid("the metadata is not a JSON object")
+    return {key: value for key, value in (found or {}).items() if value is not None and key != REDONE} or None
