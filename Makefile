@@ -14,7 +14,7 @@
 #   make releases  careless releases of an embedded program, simulated: 200 seeds; see ARGS=--help
 #   make bank      20,000 withdrawals of examples/bank in five processes, under faults; see ARGS=--help
 #   make log       a Log under faults, simulated and in five processes; see ARGS=--help
-#   make compat    the programs and data of every release against this source; see tests/compat/README.md
+#   make compat    the data of every release, and the programs of the previous one; see tests/compat/README.md
 #   make baseline  record this version for `make compat`; a step of a release
 #   make soak      like prove, with new seeds for an hour
 #   make stack     1,000 short seeds in which databases and logs go back in time; build/stack.json
@@ -126,6 +126,7 @@ bench: $(VENV)/dev.stamp
 	$(PY) -m benchmarks.http
 	$(PY) -m benchmarks.large --count 500 --rounds 4
 	$(PY) -m benchmarks.leases
+	$(PY) -m benchmarks.connections
 	$(PY) -m benchmarks.sources --keep-rows 1s
 	$(PY) -m benchmarks.scheduled --seconds 40
 	$(PY) -m benchmarks.bulk_results --rounds 9
@@ -141,6 +142,7 @@ bench: $(VENV)/dev.stamp
 	$(PY) -m benchmarks.store_size --ids --restarts 7
 	$(PY) -m benchmarks.store_size --log --megabytes 1,2000 --restarts 7
 	$(PY) -m benchmarks.growth --rounds 1
+	$(PY) -m benchmarks.growth --ids --sizes 0,10000000 --rounds 9
 	$(PY) -m benchmarks.backlog
 
 mutate: $(VENV)/dev.stamp

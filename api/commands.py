@@ -41,7 +41,7 @@ class CommandSummary(Struct, kw_only=True):
     follows: str | None = None
     """If the command is a follow-up, the id of the command whose outcome it reports."""
     discardable: bool = False
-    """Whether it is a dead letter, or a follow-up whose failure waits for an operator. Nodes before 0.6.0 say false."""
+    """Whether it is a dead letter, or a follow-up whose failure waits for an operator."""
     replaced_by: str | None = None
     """The id of the command that has replaced this one."""
 
@@ -159,16 +159,6 @@ class ListCommands(Query[CommandPage], kw_only=True):
         """Whether a command passes the filters by time and error."""
         in_time = self.since_ns <= submitted_ns and (self.until_ns is None or submitted_ns < self.until_ns)
         return in_time and self.error.casefold() in error.casefold()
-
-    def matches(self, row: CommandSummary) -> bool:
-        """Whether a row passes the filters. Clients check this too, because older nodes ignore unknown filters."""
-        return (
-            row.state in (self.wanted_states or (row.state,))
-            and self.effect in ("", row.effect)
-            and self.search in row.id
-            and self.scheduled in (None, row.scheduled)
-            and self.admits(row.submitted_ns, row.error or "")
-        )
 
 
 class Decision(Struct, omit_defaults=True):

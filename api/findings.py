@@ -8,10 +8,10 @@ from msgspec.structs import replace
 
 from ..base.settings import format_duration
 from ..base.values import encodable
-from ..outbox.health.facts import Facts, NodeFacts, ResourceFacts, SourceFacts
-from ..outbox.health.findings import assess, by_severity
+from ..outbox.health.facts import NodeFacts
+from ..outbox.health.findings import by_severity
 from ..outbox.health.nodes import SEEN_BY_OTHERS, of_reports, remedy_for_silence
-from ..outbox.status import Finding, HealthState, Severity
+from ..outbox.status import Finding, Severity
 from .status import ConfigurationStatus, Disk, RetentionWanted, StateDigest, Status, Timing, Tls, retention_text
 
 PROBLEMS_MAX, TEXT_LENGTH_MAX = 20, 2000
@@ -27,30 +27,11 @@ _ONLY_IN_REPORTS = frozenset({"replay-differs", "overruled", "shrink-failed"})
 
 
 def findings_of(status: Status) -> list[Finding]:
-    """A node before 0.5.0 sends no findings. Its own verdicts then stand, and the rest of its status is assessed."""
-    if status.findings is not None:
-        return [_with_cause_of_silence(each, status.history.conflicts) for each in status.findings]
-    readings = [("resource", name, each.health) for name, each in status.resources.items() if not each.pause]
-    readings += [("source", name, each.health) for name, each in status.sources.items()]
-    verdicts = [
-        Finding(subject, name, Severity(health.state), "errors", health.last_error, health.remedy)
-        for subject, name, health in readings
-        if health and health.state is not HealthState.OK
-    ]
-    resources = {name: ResourceFacts(defined=False, pending=count) for name, count in status.undefined.items()}
-    for name, each in status.resources.items():
-        resources[name] = ResourceFacts(dead=each.dead, in_doubt=each.in_doubt, pause=each.pause)
-    facts = Facts(
-        cluster_id=status.cluster_id,
-        resources=resources,
-        sources={name: SourceFacts(refused=each.refused or 0) for name, each in status.sources.items()},
-        history_conflicts=status.history.conflicts,
-    )
-    return verdicts + assess(facts)
+    return [_with_cause_of_silence(each, status.history.conflicts) for each in status.findings or ()]
 
 
 def _with_cause_of_silence(finding: Finding, refused: Container[str], running: Container[str] = ()) -> Finding:
-    """A leader cannot tell whether a silent member runs, and up to 0.6.0 it advises to start even a refused one."""
+    """A leader cannot tell whether a silent member runs, so its remedy may be to start one that does."""
     if (finding.subject, finding.cause) != ("node", "silent"):
         return finding
     is_refused, runs = finding.name in refused, finding.name in running
@@ -76,7 +57,7 @@ def stateless_in(status: Status) -> dict[str, str]:
 def findings_of_all(nodes: Sequence[Status]) -> list[Finding]:
     """The findings of the best informed node, completed by what the other statuses say of their own nodes.
 
-    That node has no report from a node of an earlier release, or from one that it cannot reach.
+    That node has no report from a node that it cannot reach.
     """
     best = best_informed(nodes)
     known, seen = findings_of(best), list(of_reports([_facts_in(each) for each in nodes], best.clock))
@@ -147,14 +128,11 @@ def node_facts(
     tls: Tls,
 ) -> NodeFacts:
     """What these parts of its status say about a node."""
-    differs_from = state_digest.differs_from if state_digest else None
-    if differs_from is None:  # An earlier release only counts the differences.
-        differs_from = ["another node"] if state_digest and state_digest.differences else []
     reserve = "" if disk.reserve_held else ", and the reserve is used up"
     return NodeFacts(
         node=node_id,
         definitions=definitions_digest,
-        retention=retention_text(retention.window_ns, retention.ended_max),
+        retention=retention_text(retention.window_ns, retention.ended_max, retention.reuse_after_ns),
         timing=" with heartbeats of ".join(map(format_duration, (timing.election_timeout_ns, timing.heartbeat_ns))),
         has_machine=state_machine,
         low_disk=disk.shortage or (f"{disk.free_bytes >> 20} MiB left on its disk{reserve}" if disk.low else ""),
@@ -162,7 +140,7 @@ def node_facts(
         snapshot_error=encodable(snapshot_error, TEXT_LENGTH_MAX),
         stuck_queries=[encodable(each, TEXT_LENGTH_MAX) for each in dict.fromkeys(stuck_queries)],
         short_retention=short_retention,
-        differs_from=differs_from,
+        differs_from=(state_digest and state_digest.differs_from) or [],
         problems=[encodable(each, TEXT_LENGTH_MAX) for each in configuration.problems[:PROBLEMS_MAX]],
         reload_error=encodable(configuration.reload_error, TEXT_LENGTH_MAX),
         needs_restart=[encodable(each, TEXT_LENGTH_MAX) for each in configuration.needs_restart],

@@ -1,4 +1,4 @@
-"""The admin method that releases a held cluster, or shows what a release would start."""
+"""The admin methods that release a held cluster, or show what a release would start."""
 
 from __future__ import annotations
 
@@ -6,10 +6,13 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from ..base.principal import Principal
-from .method import Timed, change
+from ..base.principal import READ, Principal
+from ..base.replies import Int64
+from .method import Request, Timed, change, method
 
 LISTED_MAX = 10_000
+RELEASE_TIMEOUT_S = 60.0
+"""How long a client waits by default. The watch of a source grows with its ``poll`` interval."""
 
 
 class SourceCheck(Struct):
@@ -26,6 +29,14 @@ class SourceCheck(Struct):
     rows_taken: int | None = None
     in_use: bool | None = None
     obstacle: str = ""
+    remedy: str = ""
+
+
+class SharedResource(Struct):
+    """A resource whose database another cluster seems to be using. This prevents the release."""
+
+    name: str
+    obstacle: str
     remedy: str = ""
 
 
@@ -57,14 +68,20 @@ class Released(Struct):
     due: int = 0
     commands: list[DueCommand] = []
     settled: int = 0
+    shared: list[SharedResource] = []
+
+    def obstacles(self) -> list[SourceCheck | SharedResource]:
+        """What prevents the release. Each has an ``obstacle`` and a ``remedy``."""
+        return [*(each for each in self.sources if each.obstacle), *self.shared]
 
 
 @change("cluster.release", idempotent=True, while_halted=True)
 class ReleaseCluster(Timed[Released]):
-    """Let a cluster that was restored or recovered with a hold begin its work.
+    """Let a restored or recovered cluster begin its work.
 
-    The leader watches the sources for some seconds. It refuses if another cluster is using a source, or if a source
-    cannot be checked and is not named in `unchecked`. A `dry_run` changes nothing, and lists up to `limit` commands.
+    The leader watches the databases for some seconds. It refuses if another cluster is using a source. Unless
+    `unchecked` names them, it also refuses for a source that cannot be checked, and for a resource that seems to be in
+    use. A `dry_run` changes nothing, and lists up to `limit` commands.
     """
 
     dry_run: bool = False
@@ -74,3 +91,23 @@ class ReleaseCluster(Timed[Released]):
 
     def sent_by(self, principal: Principal) -> None:
         self.by = str(principal)
+
+
+class ReleasePreview(Struct):
+    """`dry_run` is the reply of the latest dry run, which ended at `checked_ns`, and `error` says why it has none.
+
+    All three are empty until the first has ended, and if the cluster is not `held`.
+    """
+
+    held: bool
+    dry_run: Released | None = None
+    error: str = ""
+    checked_ns: Int64 = 0
+
+
+@method("cluster.preview_release", READ)
+class PreviewRelease(Request[ReleasePreview]):
+    """Show what the release of a held cluster would start, as its latest dry run has found.
+
+    The answer comes at once. While somebody asks, the leader repeats the dry run every few seconds.
+    """

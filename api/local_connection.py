@@ -7,9 +7,9 @@ from typing import Any, TypeVar
 
 from ..base.errors import FencepostError
 from ..outbox.requests import Answer, ProposeRequest, RequestHandler, SubmitRequest
-from ..outbox.service.submissions import ClientService
 from ..raft.core.entry import new_tuple
 from .method import Request, to_wire
+from .service import NodeService
 
 R = TypeVar("R")
 
@@ -62,7 +62,7 @@ class LocalConnection:
         proposals, self._proposals = self._proposals, []
         submissions, self._submissions = self._submissions, []
         if self._ended is None and proposals:
-            if isinstance(self._handler, ClientService):  # The node's own program has encoded these proposals.
+            if isinstance(self._handler, NodeService):  # The node's own program has encoded these proposals.
                 self._handler.propose(self, proposals, checked=True)
             else:
                 self._handler.propose(self, proposals)

@@ -1,4 +1,4 @@
-"""Admin methods about the state machine of an embedding application. They need feature level 7."""
+"""Admin methods about the state machine of an embedding application."""
 
 from __future__ import annotations
 

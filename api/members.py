@@ -35,7 +35,7 @@ class Member(Struct):
     """`part` is voter, learner, incoming voter or outgoing voter. Only the leader knows the progress of others.
 
     `last_contact_s` covers only the leader's term. For a member that has not answered in it, `silent_s` says for how
-    long at least it has been away, or is null if it is not known to have run. Releases up to 0.6.0 do not send that.
+    long at least it has been away, or is null if it is not known to have run.
     """
 
     node: str

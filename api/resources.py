@@ -6,6 +6,7 @@ from msgspec import Struct
 
 from ..base.principal import READ, SUBMIT, Principal
 from ..base.replies import Token
+from ..base.shapes import Shape
 from ..outbox.status import Mode, Paused
 from .method import Method, Request, Timed, View, change, method
 
@@ -34,9 +35,15 @@ class GetFences(Request[Fences]):
 
 
 class EffectFields(Struct):
-    """`required` has the dotted names that every payload needs. It is empty if the node does not know of any."""
+    """`required` has the dotted names that every payload needs. It is empty if the node does not know of any.
+
+    `shapes` describes the handler's type, if that takes no other fields. `may_wait` is false if no such field can keep
+    a command or its follow-up waiting.
+    """
 
     required: list[str]
+    shapes: list[Shape] = []
+    may_wait: bool = False
 
 
 @method("resource.fields", READ)
@@ -89,9 +96,13 @@ class Claimed(Struct):
 
 @change("resource.claim", idempotent=True)
 class ClaimResource(Request[Claimed]):
-    """Claim a resource's fence again, for example after the resource was restored from a backup."""
+    """Claim a resource's fence again, for example after the resource was restored from a backup.
+
+    With `new`, a SQLite file, directory or S3 object that is gone is replaced by an empty one.
+    """
 
     name: str
+    new: bool = False
 
 
 class ResourceMode(Mode):

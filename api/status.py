@@ -74,7 +74,7 @@ class Tls(Struct, omit_defaults=True):
 
 
 class Disk(Struct):
-    """The log's disk. `sync_ms` is the typical time of the last few syncs, and is null for nodes before 0.4.0.
+    """The log's disk. `sync_ms` is the typical time of the last few syncs.
 
     `shortage` says what room a machine on disk lacks for a copy of its state.
     """
@@ -100,13 +100,13 @@ class Outbox(Struct):
     done_watermark: int
     forgotten_ids_ns: int
     cluster_time_ns: int
+    reuse_after_ns: int = 0
 
 
 class StateDigest(Struct):
     """The latest point at which this node compared its state with the others'.
 
-    `differences` counts all that it has seen since it started. `differs_from` names the members that differ now, and is
-    null for nodes before 0.6.0.
+    `differences` counts all that it has seen since it started. `differs_from` names the members that differ now.
     """
 
     index: int
@@ -124,11 +124,14 @@ class LastLeader(Struct):
 class RetentionWanted(Struct):
     window_ns: int
     ended_max: int
+    reuse_after_ns: int = 0
 
 
-def retention_text(window_ns: int, ended_max: int) -> str:
+def retention_text(window_ns: int, ended_max: int, reuse_after_ns: int) -> str:
     window = [format_duration(window_ns)] if window_ns else []
-    return " or ".join([*window, *([f"{ended_max:,} finished commands"] if ended_max else [])]) or "unlimited"
+    limits = " or ".join([*window, *([f"{ended_max:,} finished commands"] if ended_max else [])]) or "unlimited"
+    age = "once they are forgotten" if reuse_after_ns == 1 else f"after {format_duration(reuse_after_ns)}"
+    return f"{limits}; ids are new again {age}" if reuse_after_ns else limits
 
 
 class Timing(Struct):
@@ -155,11 +158,13 @@ class HistoryStatus(Struct):
 
     `excluded` says why the node takes no part in the cluster, and is empty if it does. `conflicts` names the members
     whose history differs from this node's, and the nodes of a second cluster that dial it, each with the reason.
+    `awaited` names the voters that a new cluster's first election waits for.
     """
 
     origin: str = ""
     excluded: str = ""
     conflicts: dict[str, str] = {}
+    awaited: list[str] = []
 
 
 class MachineVersion(Struct):
@@ -251,13 +256,13 @@ class Status(QueryReply, kw_only=True):
     tls: Tls = field(default_factory=Tls)
     disk: Disk
     data_bytes: int | None = None
-    """The size of the log, snapshots, archive and a SqliteMachine's files. Null for a probe, and up to 0.6.0."""
+    """The size of the log, snapshots, archive and a SqliteMachine's files. Null for a probe."""
     clock: Clocks | None = None
     resources: dict[str, ResourceStatus]
     sources: dict[str, SourceStatus] = field(default_factory=dict)
     undefined: dict[str, int]
     findings: list[Finding] | None = None
-    """What is wrong, the most severe first. Only the leader's list is complete. Nodes before 0.5.0 send none."""
+    """What is wrong, the most severe first. Only the leader's list is complete."""
     readiness: dict[str, Check] = field(default_factory=dict)
     last_election: Election | None
     longest_loop_lag_ms: float
@@ -281,4 +286,5 @@ class GetStatus(Query[Status]):
 def _probe_view(status: dict[str, Any]) -> dict[str, Any]:
     shown = ("node_id", "role", "term", "leader", "last_leader", "leader_client_address", "confirmed")
     peers = {node: {"client_address": peer["client_address"]} for node, peer in status["peers"].items()}
-    return {name: status[name] for name in shown} | {"peers": peers}
+    history = {"history": {"awaited": awaited}} if (awaited := status["history"]["awaited"]) else {}
+    return {name: status[name] for name in shown} | {"peers": peers} | history

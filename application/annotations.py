@@ -86,13 +86,13 @@ def required_fields(type_: Any) -> list[str]:
 
 
 def _has_model_validators(model: Any) -> bool:
-    """Such a validator may supply missing fields."""
+    """Whether the model has a validator that might supply missing fields."""
     decorators = model.__pydantic_decorators__
     return bool(decorators.model_validators or decorators.root_validators)
 
 
 def _problem(cls: type) -> str:
-    """msgspec passes JSON values on unchanged for a class that it does not know, if they are instances of that."""
+    """Why the class cannot be made from JSON, or empty. One that a JSON value is an instance of needs no decoding."""
     if is_model(cls):
         return model_problem(cls, set())
     with suppress(TypeError):  # A protocol may not support the check.

@@ -11,12 +11,13 @@ from typing import Any
 
 from ..base.errors import ConfigurationError
 from ..base.settings import Document, format_duration
+from ..base.shapes import Shape
 from ..base.times import Duration, duration_ns
 from ..base.values import plain
 from ..outbox.dispatch.definition import Definition
 from ..outbox.dispatch.policy import ActivationPolicy, DispatchPolicy, RetryPolicy
 from ..outbox.handlers import EffectContext
-from ..outbox.resource import Guarantee, Resource
+from ..outbox.resource import Attempt, Guarantee, Resource
 from ..outbox.state.backlog_limits import Limits
 from ..resources.common.registration import burst_of, parse_rate
 from ..resources.common.shared_settings import HOLDS_PASSWORD
@@ -48,7 +49,7 @@ class Retry:
     max_attempts: int = _DEFAULT_ATTEMPTS
     """The number of failed attempts after which a command becomes a dead letter.
 
-    By default a command gets at least 10 attempts, and is retried further until the resource's horizon has passed.
+    By default a command gets at least 10 attempts, and is retried further for 23 hours or the resource's ``horizon``.
     """
     backoff_s: Duration = 0.1
     backoff_max_s: Duration = 30.0
@@ -146,8 +147,13 @@ class _TypedEffect(PythonEffect):
     def _on_loop(self, function: Handler) -> bool:
         return not self.threads or super()._on_loop(function)
 
-    def _decode(self, payload: bytes) -> Any:
-        return self.effect._typed(super()._decode(payload))
+    def _shapes(self) -> list[Shape]:
+        with suppress(Exception):  # An unfinished Pydantic model raises. Its commands report that.
+            return self.effect._shapes
+        return []
+
+    def _decode(self, attempt: Attempt) -> Any:
+        return self.effect._typed(super()._decode(attempt), attempt.operation_id, attempt.metadata)
 
     def _encode(self, context: EffectContext, result: Any) -> bytes:
         with suppress(Exception):  # The conversion may execute the application's code. Encoding reports its failure.
@@ -156,7 +162,7 @@ class _TypedEffect(PythonEffect):
 
 
 def python_effect(effect: Effect[Any, Any], *, threads: bool) -> PythonEffect:
-    """Without ``threads``, a plain function runs on the event loop."""
+    """Adapt an effect for a resource. Without ``threads``, a plain function runs on the event loop."""
     if effect._function is None:
         raise AssertionError(f"effect {effect.name!r} has no function")
     timeout_ns = duration_ns(HANDLER_TIMEOUT_S if effect.timeout_s is None else effect.timeout_s)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Awaitable, Callable, Mapping
 from datetime import datetime, timedelta
+from functools import cached_property
 from typing import TYPE_CHECKING, Any, Generic, Never, Protocol, TypeVar, overload
 from uuid import UUID
 
@@ -12,17 +13,21 @@ import msgspec
 
 from ..base.errors import CommandInvalid, ConfigurationError
 from ..base.foreign import check_models_kept, is_lazy_text
-from ..base.values import dumps, encode, plain, typed, typed_decoder
+from ..base.metadata import NO_METADATA
+from ..base.shapes import ANY, Shape, lacks_fields, unknown_fields
+from ..base.values import InvalidValue, check_finite, dumps, encode, plain, typed, typed_decoder
 from ..machines.applying.enqueuing import add_command
 from ..machines.protocols import ApplyContext
 from ..outbox.dispatch.policy import RetryPolicy
-from ..outbox.handlers import EffectContext, Retryable
-from ..outbox.state.on_end import MACHINE, AnyOnEnd, OnEnd, OnEndInLane
+from ..outbox.handlers import EffectContext, Permanent, Retryable
+from ..outbox.state.on_end import MACHINE, AnyOnEnd, OnEnd, OnEndInLane, is_follow_up_id
 from ..resources.common.on_end import parse_states
+from ..resources.python.endings import NotStarted
 from ..resources.python.generators import check_result
 from ..sources.drivers import run, run_async
 from ..sources.enqueue import enqueue, enqueue_async
 from .to_machine import ToMachine, from_payload
+from .type_shapes import shapes_of
 
 if TYPE_CHECKING:
     from .outbox import Outbox
@@ -52,6 +57,7 @@ class Effect(Generic[P, R]):
         query: Callable[[EffectContext, P], Any] | None = None,
         on_end: Effect[Any, Any] | OnEnd | ToMachine | None = None,
         on_end_in_lane: bool = False,
+        ignore_extra_fields: bool = False,
     ) -> None:
         """Raises :class:`ConfigurationError` for non-JSON types. ``function`` is None if ``Outbox.declare`` is used."""
         self.name = name
@@ -60,6 +66,7 @@ class Effect(Generic[P, R]):
         self.result = result
         self.retry = retry
         self.timeout_s = timeout_s
+        self._ignores_extra_fields = ignore_extra_fields
         self.on_end: AnyOnEnd | None = None
         self._to_machine: Callable[[bytes], object] | None = None
         if callable(on_end) and not isinstance(on_end, Effect):
@@ -139,8 +146,9 @@ class Effect(Generic[P, R]):
         try:
             if isinstance(self.payload, type) and self.payload is not Any and not _is_typed_dict(self.payload):
                 _check_instance(self.payload, payload)
-            data = encode(plain(payload))
-            check_models_kept(payload, self._payloads.decode(data), post_init=post_init)
+            data = encode(value := plain(payload))
+            check_models_kept(payload, read := self._payloads.decode(data), post_init=post_init)
+            check_finite(value, read)
         except (TypeError, ValueError, OverflowError, RecursionError) as error:
             raise CommandInvalid(
                 f"payload of effect {self.name!r} does not fit {_name_of(self.payload)}: {error}",
@@ -164,15 +172,36 @@ class Effect(Generic[P, R]):
         """Wrap the function for a resource. It converts payload and result, and passes further arguments on."""
         if (function := self._function) is None:
             raise AssertionError(f"effect {self.name!r} has no function")
+
+        def call(context: EffectContext, raw: Any, *more: Any) -> Any:
+            return function(context, self._typed(raw, getattr(context, "operation_id", "")), *more)
+
         if not inspect.iscoroutinefunction(function):
-            return lambda context, raw, *more: _plain(function(context, self._typed(raw), *more), function, context)
+            return lambda context, raw, *more: _plain(call(context, raw, *more), function, context)
 
         async def execute(context: EffectContext, raw: Any, *more: Any) -> Any:
-            return _plain(await function(context, self._typed(raw), *more), function, context)
+            return _plain(await call(context, raw, *more), function, context)
 
         return execute
 
-    def _typed(self, raw: Any) -> P:
+    @cached_property
+    def _shapes(self) -> list[Shape]:
+        """The payload's shapes. They are made late, since a Pydantic model may name a class that is defined later."""
+        return [] if self._ignores_extra_fields else shapes_of(self.payload)
+
+    def _unknown_fields(self, raw: Any, operation_id: str, metadata: Mapping[str, str]) -> list[str]:
+        """The fields that the type would drop. In a follow-up only the request counts, since we wrote the rest."""
+        shapes, at, prefix = self._shapes, 0, ""
+        while is_follow_up_id(operation_id) and isinstance(raw, dict) and at != ANY:
+            origin = self._outbox and self._outbox._effects.get(raw.get("resource", ""), {}).get(raw.get("effect", ""))
+            shape = shapes[shapes[at].options[0]] if len(shapes[at].options) == 1 else shapes[at]
+            at = ANY if origin and origin._ignores_extra_fields else (shape.fields or {}).get("request", ANY)
+            raw, operation_id, prefix = raw.get("request"), raw.get("command_id", ""), f"{prefix}request."
+        return [prefix + name for name in unknown_fields(shapes, raw, metadata, at)]
+
+    def _typed(self, raw: Any, operation_id: str = "", metadata: Mapping[str, str] = NO_METADATA) -> P:
+        if self._shapes and (names := self._unknown_fields(raw, operation_id, metadata)):
+            raise NotStarted(lacks_fields(names))
         try:
             try:
                 payload: P = typed(raw, self.payload)
@@ -184,6 +213,10 @@ class Effect(Generic[P, R]):
             # Another version of the application probably submitted this payload. Retry, because a node running that
             # version may become leader and execute the command.
             raise Retryable(f"its payload does not fit {_name_of(self.payload)} on this node: {error}") from error
+        try:
+            check_finite(raw, payload)
+        except InvalidValue as error:
+            raise Permanent(f"payload: {error}") from None
         return payload
 
     def described(self) -> dict[str, Any]:

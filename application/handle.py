@@ -64,20 +64,14 @@ class Handle(Generic[R]):
             answer = await self._submitter.submit(self._command, Wait.COMMITTED, None)
         return Committed(answer.index, answer.term, answer.replayed)
 
-    async def result(
-        self,
-        timeout: Duration | None = None,  # noqa: ASYNC109 - covers retries
-        *,
-        timeout_s: Duration | None = None,
-    ) -> R:
+    async def result(self, timeout_s: Duration | None = None) -> R:
         """Wait until the command has been executed, and return its result. A repeated id returns the first result.
 
         Raises :class:`CommandFailed` (failed or dead), :class:`OutcomeUnknown` (in doubt, or unfinished after
-        ``timeout_s`` or ``timeout``, by default 30 seconds), :class:`ResultLost`, or any error of
-        :meth:`committed`.
+        ``timeout_s``, by default 30 seconds), :class:`ResultLost`, or any error of :meth:`committed`.
         """
         await self.committed()
-        answer = await self._submitter.submit(self._command, Wait.DONE, optional_seconds(timeout_s, timeout))
+        answer = await self._submitter.submit(self._command, Wait.DONE, optional_seconds(timeout_s))
         if answer.code:
             raise CommandFailed(
                 f"operation {self.operation_id} is {answer.state}: {answer.detail}",

@@ -22,7 +22,7 @@ from ..base.private_parts import require_parts
 from .database import schema as ledger
 
 VERSION = 4
-"""Rises when the tables change."""
+"""The version of the tables. Raise it whenever they change."""
 TABLES = ("fencepost_outbox", "fencepost_source")
 """The tables without which a source cannot work."""
 ROW_TABLES = ("fencepost_outbox", "fencepost_kept", "fencepost_endings")
@@ -32,7 +32,7 @@ _IF_PERMITTED = """DO $permitted$ BEGIN EXECUTE $statement${}$statement$;
 EXCEPTION WHEN insufficient_privilege THEN
     RAISE WARNING USING MESSAGE = 'fencepost has no ledger for database handlers: ' || SQLERRM;
 END $permitted$"""
-"""The ledger has a schema of its own. A role that may not create one can still migrate the source's tables."""
+"""Only warns if the role may not create the ledger's schema, so that it can still migrate the source's tables."""
 _CREATION = re.compile(
     r"^[^#\n]*\b(?:add_tables\(\s*op\b(?:,\s*version=(\d+))?|CREATE TABLE [^(]*fencepost_outbox\b)", re.MULTILINE
 )
@@ -44,10 +44,9 @@ def add_tables(target: object, *, version: int = 1) -> None:
     """Add a source's tables and the ledger to a SQLAlchemy ``MetaData``, for ``create_all`` and Alembic.
 
     Alembic's autogenerate then leaves every table of fencepost alone. Unless a migration already has at least this
-    ``version`` of the tables, it writes ``add_tables(op, version=N)``, which creates whatever is missing. Version 2
-    came with 0.5.0, version 3 with 0.6.0, and version 4 with 0.7.0. With version 1, ``alembic check`` accepts tables of
-    any origin. ``drop_all`` drops the source's tables.
-    Raises :class:`ConfigurationError`.
+    ``version`` of the tables, it writes ``add_tables(op, version=N)``, which creates whatever is missing. The newest
+    version is 4. With version 1, ``alembic check`` accepts tables of any origin.
+    ``drop_all`` drops the source's tables. Raises :class:`ConfigurationError`.
     """
     from sqlalchemy import DDL, event, inspect
 
@@ -67,7 +66,7 @@ def add_tables(target: object, *, version: int = 1) -> None:
             create(connection, connection.dialect.name, connection if checkfirst else None)
 
     def after_drop(metadata: Any, connection: Any, **_: object) -> None:
-        # drop_all(tables=...) has the same event, and must not take the commands with it.
+        # drop_all(tables=...) fires this event too, so drop the commands only if all of the models' tables are gone.
         has_table = inspect(connection).has_table
         if not any(has_table(each.name, connection.schema_for_object(each)) for each in metadata.tables.values()):
             for statement in DROP_TABLES:
@@ -95,16 +94,16 @@ def statements(dialect: str, columns: Callable[[str], Collection[str]] | None) -
     if dialect not in DIALECTS:
         raise ConfigurationError(f"a source needs PostgreSQL or SQLite, not {dialect}")
     source = import_module(DIALECTS[dialect], __package__)
-    if columns is None:  # Only PostgreSQL can add a column unless it exists.
+    if columns is None:  # Only PostgreSQL has ADD COLUMN IF NOT EXISTS, so only it gets that migration.
         script = source.BASE_SCHEMA + (source.STAMP_MIGRATION if dialect == "postgresql" else "")
-    else:  # Even a statement with IF NOT EXISTS would block the writers of an existing table.
+    else:  # Leave existing tables out, because even IF NOT EXISTS would block their writers.
         rows, fence = map(columns, TABLES)
         script = "" if rows and fence else source.BASE_SCHEMA
         script += source.STAMP_MIGRATION if fence and "serial" not in fence else ""
     wrapper = _IF_PERMITTED if dialect == "postgresql" else "{}"
     endings = source.ENDINGS_MIGRATION.removesuffix(";\n")
     of_ledger = map(wrapper.format, ledger.statements(dialect, in_migration=True))
-    # The ledger's statement revokes on its own tables. Doing that before it has its lock could deadlock with a node.
+    # The ledger's statement does its own revoking, once it has its lock. Any earlier could deadlock with a node.
     return [*filter(None, (*script.split(";\n"), endings, source.REVOKE_TRIGGERS.removesuffix(";"))), *of_ledger]
 
 
@@ -134,7 +133,7 @@ def _migrated_version(context: Any) -> int:
 
 
 def _writes_revision(options: Mapping[str, Any]) -> bool:
-    """``alembic check`` prepares a revision too, and differs only in the function that it gives the environment."""
+    """Whether Alembic will write a revision. ``alembic check`` prepares one too, so its function is ruled out."""
     return "revision_context" in options and not getattr(options.get("fn"), "__qualname__", "").startswith("check.")
 
 

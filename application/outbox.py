@@ -74,7 +74,7 @@ class Outbox(OutboxResources):
         on_end: Effect[Any, Any] | OnEnd | ToMachine | None = ...,
         on_end_in_lane: bool = ...,
         timeout_s: Duration | None = ...,
-        timeout: Duration | None = ...,
+        ignore_extra_fields: bool = ...,
     ) -> Definer[P]: ...
 
     @overload
@@ -88,7 +88,7 @@ class Outbox(OutboxResources):
         on_end: Effect[Ending[P, R], Any] | Effect[dict[str, Any], Any] | OnEnd | ToMachine | None = ...,
         on_end_in_lane: bool = ...,
         timeout_s: Duration | None = ...,
-        timeout: Duration | None = ...,
+        ignore_extra_fields: bool = ...,
     ) -> InferringDefiner[P, R]: ...
 
     def effect(
@@ -102,7 +102,7 @@ class Outbox(OutboxResources):
         on_end: Effect[Any, Any] | OnEnd | ToMachine | None = None,
         on_end_in_lane: bool = False,
         timeout_s: Duration | None = None,
-        timeout: Duration | None = None,
+        ignore_extra_fields: bool = False,
     ) -> Any:
         """Register the decorated ``handler(context: EffectContext, payload: P) -> R``, which may be async.
 
@@ -110,8 +110,10 @@ class Outbox(OutboxResources):
         pass the old name if you rename the function. ``P`` and ``R`` must be JSON-serialisable types, such as
         dataclasses, Pydantic models, msgspec structs or typed dicts.
 
-        ``retry`` replaces the resource's policy for this effect. ``timeout_s``, or ``timeout``, limits one call
-        (default 30 seconds).
+        A command with a field that ``P`` lacks waits for a newer handler. With ``ignore_extra_fields``, it runs without
+        that field.
+
+        ``retry`` replaces the resource's policy for this effect. ``timeout_s`` limits one call (default 30 seconds).
 
         ``query`` settles a command that would otherwise be in doubt. It takes the handler's arguments and returns the
         result if the effect was applied, False if it was not, and None if it cannot tell.
@@ -144,10 +146,11 @@ class Outbox(OutboxResources):
                 result_type_of(function, own_name, scope),
                 function=function,
                 retry=None if retry is None else retry.policy(),
-                timeout_s=optional_seconds(timeout_s, timeout),
+                timeout_s=optional_seconds(timeout_s),
                 query=query,
                 on_end=on_end,
                 on_end_in_lane=on_end_in_lane,
+                ignore_extra_fields=ignore_extra_fields,
             )
             check_type(effect.payload, f"effect {own_name!r}: its payload", thorough=payload is _INFERRED)
             if payload is _INFERRED:
@@ -209,12 +212,12 @@ class Outbox(OutboxResources):
 
         Enqueue it with ``not_before``, and the machine applies the payload exactly once, from that time on. A timer
         that is due can arrive although it was cancelled. Waiting timers refer to ``name``, which defaults to the
-        class's name. They need feature level 7.
+        class's name.
 
         Give a timer no ``id`` or ``lane``: one with an id that was used before does not fire, and one in a lane waits
         for those enqueued before it, even if they are due later.
         """
-        # A union's name is "Union" or missing, depending on the version of Python.
+        # Only a class gives a default name. A union's would depend on the version of Python.
         if not (name := name or (command.__name__ if issubclass(type(command), type) else "")):
             raise ConfigurationError(f"{command!r} has no name to give its timer", next_step="pass name=")
         effect: Effect[P, None] = Effect(TIMER_PREFIX + name, MACHINE, command, None)
@@ -280,7 +283,7 @@ class Outbox(OutboxResources):
         return Handle(self._running, with_trace(command, current_trace()), effect, payload)
 
     def _first_enqueue_check(self) -> Work[None] | None:
-        """The check of the first connection that enqueues while this process runs the node. Later ones cost nothing."""
+        """A check for the first connection that enqueues while this process runs the node; None for all others."""
         if self._has_enqueued or self._submitter is None or not self._sources:
             return None
         self._has_enqueued = True

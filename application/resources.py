@@ -76,7 +76,7 @@ class OutboxResources:
         self._host = _Host()
         self._submitter: Submissions | None = None
         self._take_in: Callable[[], Awaitable[None]] | None = None
-        """Set by ``Node.single``, which accepts definitions while it runs. In a cluster, the nodes would disagree."""
+        """Passes new definitions to a running node. Only ``Node.single`` sets it, since a cluster would disagree."""
         self._lock = PerProcess(threading.RLock)
         """Keeps the node's thread from reading a definition that another thread is still making."""
         self._revision = 0
@@ -195,7 +195,8 @@ class OutboxResources:
         *,
         effects: Mapping[str, str],
         schema: str = "",
-        foreign_keys: bool = False,
+        foreign_keys: bool | None = None,
+        allow_keyed: bool = False,
         retry: Retry | None = None,
         required: bool = True,
         activation_timeout_s: Duration = 30.0,
@@ -203,11 +204,16 @@ class OutboxResources:
         """Add a SQLite database as a ``fenced`` resource.
 
         Each effect is a SQL statement whose ``:name`` parameters are payload fields. ``schema`` is executed whenever
-        the database is opened, so it must be idempotent.
+        the database is opened, so it must be idempotent. ``foreign_keys`` and ``allow_keyed`` are as in TOML.
         """
         definitions = {effect: SqliteEffect(sql) for effect, sql in effects.items()}
         settings = SqliteSettings(
-            name=name, path=Path(path), effects=definitions, schema=schema, foreign_keys=foreign_keys
+            name=name,
+            path=Path(path),
+            effects=definitions,
+            schema=schema,
+            foreign_keys=foreign_keys,
+            allow_keyed=allow_keyed,
         )
         make = partial(settings.make, environment={})
         self.attach(name, make, retry=retry, required=required, activation_timeout_s=activation_timeout_s)
@@ -255,7 +261,8 @@ class OutboxResources:
 
         Give the ``path`` of a SQLite file, a ``url``, or the variable or file that holds the URL when the node starts.
         The URL is one of PostgreSQL or SQLite, as SQLAlchemy or Django take it. The other arguments are the settings of
-        ``[sources.NAME]``. Raises :class:`ConfigurationError`.
+        ``[sources.NAME]``, and None stands for the default. ``keep_rows`` is seven days, and 0 turns it off.
+        Raises :class:`ConfigurationError`.
         """
         with self._changing():
             if name in self._sources:
@@ -344,7 +351,7 @@ class OutboxResources:
     # -- for the node -------------------------------------------------------------------------------
 
     def _add_to(self, extensions: Extensions, configuration: NodeConfiguration) -> Extensions:
-        """Add the definitions to a node's, and keep those that are up to date. Raises :class:`ConfigurationError`."""
+        """Add the definitions to a node's, reusing unchanged resources. Raises :class:`ConfigurationError`."""
         with self._lock.get():
             if twice := sorted(set(self._attached) & set(configuration.resources)):
                 raise ConfigurationError(f"resources {twice} are defined in {configuration.source} and in the outbox")

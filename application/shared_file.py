@@ -40,8 +40,8 @@ def tables_of(outbox: Outbox, service: Mapping[str, object]) -> tuple[Table, lis
             left_out.append(f"the resource {name} has no effects")
         else:
             resources[name] = {"kind": "service", **service, **_resource(attached, outbox._concurrency[name])}
-            # One lost answer would put a whole naked batch in doubt. A database's handlers need a connection each, so
-            # batches would exhaust its pool, and claims would wait behind them.
+            # These get no batches. One lost answer would put a whole naked batch in doubt. A database's handlers need a
+            # connection each, so batches would exhaust its pool and delay claims.
             if attached.guarantee is Guarantee.NAKED or name in outbox._connects:
                 resources[name].pop("batch_limit", None)
             resources[name]["effects"] = {key: _effect(each) for key, each in effects.items()}
@@ -83,7 +83,7 @@ def _effect(effect: Effect[Any, Any]) -> Table:
 
 
 def _retry(policy: RetryPolicy) -> Table:
-    # A program may give pauses that a file may not: zero, or a first pause above the longest. These act the same.
+    # A file allows no pause of zero, and no first pause above the longest, so write values that act the same.
     longest_ns = max(policy.backoff_max_ns, 1)
     first_ns = min(max(policy.backoff_ns, 1), longest_ns)
     return _given(

@@ -3,16 +3,21 @@
 Each event goes to one place. A process that is ours (a node, the proxy, a simulation) takes it with :func:`redirect`.
 Otherwise the host program decides: see :func:`_host_uses_structlog`. An unconfigured structlog is never used, because
 it prints to stdout, with local variables.
+
+To log an error, pass the exception itself as a field or as ``exc_info``, and not its text. It is then redacted here.
 """
 
 from __future__ import annotations
 
 import logging
+import sys
 from collections.abc import Callable
 from typing import Any
 
 import structlog
 from structlog.typing import EventDict, FilteringBoundLogger
+
+from .redaction import redacted, trace_of
 
 Sink = Callable[[str, EventDict], None]
 """A function that receives each log event, as the name of its level and its fields."""
@@ -44,6 +49,7 @@ def current_route() -> tuple[Sink | None, str]:
 def _emit(logger: logging.Logger, level: str, fields: EventDict) -> EventDict:
     sink, lowest = _route
     if LEVELS[level] >= LEVELS[lowest]:
+        _redact(fields)
         # Support structlog.testing.capture_logs, which our tests and users' tests use to read log events.
         for processor in structlog.get_config()["processors"]:
             if type(processor) is structlog.testing.LogCapture:
@@ -60,6 +66,15 @@ def _emit(logger: logging.Logger, level: str, fields: EventDict) -> EventDict:
     raise structlog.DropEvent
 
 
+def _redact(fields: EventDict) -> None:
+    """No exception is passed on, because handlers and error trackers would read its text and its local variables."""
+    raised = fields.pop("exc_info", None)
+    raised = sys.exception() if raised is True else raised[1] if isinstance(raised, tuple) else raised
+    if isinstance(raised, BaseException):
+        fields["exception"] = trace_of(raised)
+    fields.update({name: redacted(each) for name, each in fields.items() if isinstance(each, BaseException)})
+
+
 def _host_uses_structlog(logger: logging.Logger) -> bool:
     """Whether the application has configured structlog and has not added a handler to our ``logging`` loggers."""
     if not structlog.is_configured():
@@ -72,15 +87,10 @@ def _host_uses_structlog(logger: logging.Logger) -> bool:
 
 
 def _to_structlog(logger: logging.Logger, level: str, fields: EventDict) -> None:
-    # Pass the traceback as a string, so that error trackers cannot read the frames' local variables.
-    fields = structlog.processors.format_exc_info(logger, level, fields)
     getattr(structlog.get_logger(logger.name), level)(fields.pop("event", None), **fields)
 
 
 def _to_logging(logger: logging.Logger, level: str, fields: EventDict) -> None:
-    # Pass the traceback as a string. Given exc_info, the rich library and error trackers would read the frames' local
-    # variables, which may hold secrets.
-    fields = structlog.processors.format_exc_info(logger, level, fields)
     pairs = (f" {key}={value!r}" for key, value in fields.items() if key not in ("event", "exception"))
     trace = f"\n{fields['exception']}" if "exception" in fields else ""
     logger.log(LEVELS[level], f"{fields.get('event')}{''.join(pairs)}{trace}", extra={"fencepost": fields})

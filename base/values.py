@@ -36,6 +36,8 @@ Path = tuple[str | int, ...]
 _INTEGER_LIMIT = 10**DIGITS_MAX
 _CONTAINERS, _SETS = (dict, list, tuple), (set, frozenset)  # A union with ``|`` would be built anew in each call.
 _COLLECTIONS = _CONTAINERS + _SETS
+_FIELD_LISTS = ("__dataclass_fields__", "__struct_fields__", "__pydantic_fields__")
+_NOT_FINITE = re.compile(r"\s*[+-]?(s?nan\d*|inf|infinity|[\d._]+e\+?\d{3,})\s*", re.IGNORECASE)
 _SMALL = 1 << 64
 _TOO_DEEP = f"the value is nested too deeply (the limit is {DEPTH_MAX} levels)"
 
@@ -234,6 +236,44 @@ def typed_decoder(type_: Any) -> msgspec.json.Decoder[Any]:
 def typed(value: Any, type_: Any) -> Any:
     """Convert a value to ``type_``. Raises ``msgspec.ValidationError``."""
     return msgspec.convert(value, type_, str_keys=True, dec_hook=make_model)
+
+
+def check_finite(source: Any, made: Any) -> None:
+    """Raise :class:`InvalidValue` if a text in the value ``source`` has become NaN or infinite in the object ``made``.
+
+    ``Decimal`` and Pydantic's ``float`` read the text "nan" as a number, which then spoils every sum.
+    """
+    if source is made or not _may_spell_non_finite(source):
+        return
+    for path, each in _leaves(made):
+        if isinstance(each, float | Decimal) and not Decimal(each).is_finite():
+            raise InvalidValue(f"a text would become the number {each}", path)
+
+
+def _may_spell_non_finite(value: Any) -> bool:
+    waiting = [value]
+    for each in waiting:
+        if type(each) is str:
+            if _NOT_FINITE.fullmatch(each):
+                return True
+        elif isinstance(each, _CONTAINERS):
+            waiting += each.values() if isinstance(each, dict) else each
+    return False
+
+
+def _leaves(source: Any) -> Iterator[tuple[Path, Any]]:
+    """The members of containers, dataclasses, structs and models that have no members themselves, with their paths."""
+    waiting: list[tuple[Path, Any]] = [((), source)]
+    while waiting:
+        path, each = waiting.pop()
+        if each is None or isinstance(each, (str, int, float, Decimal, type)):
+            yield path, each
+        elif isinstance(each, _COLLECTIONS):
+            members = each.items() if isinstance(each, dict) else enumerate(each)
+            waiting += [((*path, key), member) for key, member in members]
+        else:
+            names = next(filter(None, (getattr(type(each), name, ()) for name in _FIELD_LISTS)), ())
+            waiting += [((*path, name), getattr(each, name, None)) for name in names]
 
 
 def as_decimal(number: float | Decimal) -> Decimal:

@@ -136,7 +136,7 @@ async def api(folder: Path, row: Row) -> AsyncIterator[Target]:
         url = f"{'https' if tls else 'http'}://127.0.0.1:{(await stack.enter_async_context(server)).port}"
         connector = aiohttp.TCPConnector(limit=0, ssl=tls and ssl.create_default_context(cafile=folder / "ca.crt"))
         session = await stack.enter_async_context(aiohttp.ClientSession(connector=connector))
-        definition = f'kind = "http"\neffects.charge.path = "/charges"\nurl = "{url}"\n'
+        definition = f'kind = "http"\nguarantee = "keyed"\neffects.charge.path = "/charges"\nurl = "{url}"\n'
         if tls:
             definition += f'ca_file = "{folder}/ca.crt"\n'
         elif row.kind == "python":

@@ -84,10 +84,10 @@ sql = "INSERT INTO entries(account, cents) VALUES (:account, :cents)"
 # -- the state ----------------------------------------------------------------------------------------
 
 
-def filled(records: int, level: int = SUPPORTED_LEVEL) -> Applier:
+def filled(records: int, state: OutboxMachine | None = None) -> Applier:
     """A state with ``records`` commands, each of which was committed, dispatched and has succeeded."""
-    applier = Applier(state_machines(OutboxMachine(), PlainLog()))
-    applier.apply([Entry(1, 1, EntryKind.NO_OP, FIRST_NS, level_entry(level) if level > 1 else b"")])
+    applier = Applier(state_machines(state or OutboxMachine(), PlainLog()))
+    applier.apply([Entry(1, 1, EntryKind.NO_OP, FIRST_NS, level_entry(SUPPORTED_LEVEL))])
     token = FencingToken(1, 1)
     for start in range(0, records, BATCH):
         first = applier.last_applied + 1

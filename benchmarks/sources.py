@@ -1,14 +1,14 @@
 """Sources and direct submission beside pgqueuer and DBOS, on one PostgreSQL server with durable commits.
 
     python -m benchmarks.sources [relay] [direct] [notify] [backlog] [--rounds 3] [--seconds 2] [--rows 1000000]
-                                 [--keep-rows 1d]
+                                 [--keep-rows 0s]
 
 relay    64 writers each commit an order and its job in one transaction; and the latency of one when idle
 direct   64 callers enqueue jobs, each waiting until its job is durable
 notify   the writers' commit rate with no trigger, with the trigger as installed, and if every commit notified
 backlog  a node's memory while rows wait for a stalled resource, and the latency of other rows meanwhile
 
-relay also measures tables of 0.4.0, which get no stamps, and with --keep-rows a source that keeps its rows.
+With --keep-rows, relay also measures a source with that setting.
 
 The job is one row into PostgreSQL. A rate runs from the first call until the last job has committed, and every
 run checks that each job has exactly one row. Latency runs from sending COMMIT to the commit of the job's row.
@@ -38,7 +38,6 @@ from fencepost.jepsen.rigs.servers import PostgresServer
 from fencepost.outbox.requests import Wait
 from fencepost.outbox.state.codec import Command
 from fencepost.sources.postgres import SCHEMA
-from fencepost.sources.table import STAMP_TYPES
 from fencepost.testing.cluster.local import until
 
 from .job_queues import Enqueue, dbos, pgqueuer
@@ -76,11 +75,7 @@ async def insert(connection: Connection, number: int) -> None:
 
 
 @asynccontextmanager
-async def relayed(
-    url: str, connections: list[Connection], more: str = "", stamps: bool = True
-) -> AsyncIterator[Enqueue]:
-    for column in () if stamps else STAMP_TYPES:
-        await connections[0].execute(f"ALTER TABLE fencepost_source DROP COLUMN {column}")
+async def relayed(url: str, connections: list[Connection], more: str = "") -> AsyncIterator[Enqueue]:
     async with cluster(url, SOURCE.format(url=url) + more):
         yield insert
 
@@ -170,7 +165,7 @@ class Bench:
             return await measure(wrap(enqueue))
 
     async def relay(self) -> None:
-        systems = {"pgqueuer": pgqueuer, "fencepost": relayed, "no stamps": partial(relayed, stamps=False)}
+        systems = {"pgqueuer": pgqueuer, "fencepost": relayed}
         if self.arguments.keep_rows:
             systems["keep_rows"] = partial(relayed, more=f'keep_rows = "{self.arguments.keep_rows}"\n')
         for title, measure in ((f"{CALLERS} writers, jobs/s", self.rate), ("idle, p50 ms", self.idle_ms)):
@@ -223,7 +218,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=2)
     parser.add_argument("--rows", type=int, default=1_000_000)
-    parser.add_argument("--keep-rows", metavar="DURATION", help="with 1s, the figure includes pruning")
+    parser.add_argument("--keep-rows", metavar="DURATION", help="with 1s, the figure includes pruning; 0s keeps none")
     arguments = parser.parse_args()
     if not set(arguments.parts) <= set(parts):
         parser.error(f"the parts are {', '.join(parts)}")

@@ -42,7 +42,7 @@ def _view_for(error: NoLeader) -> ClusterView:
 
 
 def way_to_a_leader(view: ClusterView, folders: Iterable[Path]) -> str:
-    """Empty unless the voters that are up are known to be no majority."""
+    """Empty unless the voters that are up are known to be too few."""
     from .commands.health.leadership import absent_voters, hangs, is_beyond_starting, on_loopback, way_to_a_majority
 
     if is_beyond_starting(view) or on_loopback(view):

@@ -87,6 +87,11 @@ class Session:
             format=settings.output, color=settings.color, time_style=settings.time, quiet=settings.quiet
         )
 
+    @property
+    def says_insecure(self) -> bool:
+        """Whether ``--insecure`` was typed. A client's own setting of that name must not open a server."""
+        return self.settings.sources.get("insecure") == "flag --insecure"
+
     def client(self, *, timeout_s: float = CLIENT_TIMEOUT_S) -> Client:
         """A client of the cluster; ``timeout_s`` is the default of ``--timeout``, in seconds."""
         from ..client.api import Client
@@ -155,7 +160,9 @@ def _global_options() -> list[click.Option]:
         option("--cert", metavar="FILE", help="The client's certificate."),
         option("--key", metavar="FILE", help="Its private key."),
         option("--token-file", metavar="FILE", help="An access token; or set FENCEPOST_ACCESS_TOKEN."),
-        option("--insecure", is_flag=True, help="Accept plain connections beyond loopback, even for a token."),
+        option(
+            "--insecure", is_flag=True, help="Send a token without TLS; or write or run a server that admits anyone."
+        ),
         option("--timeout", metavar="DURATION", help='How long the command may take, such as "30s".'),
         option("-o", "--output", metavar="|".join(FORMATS), help="Format of the result."),
         option("--time", metavar="relative|iso", help="How times are shown."),

@@ -35,6 +35,7 @@ from ..outbox.state.codec import (
     Expiry,
     Late,
     Losses,
+    LostEnding,
     Many,
     OutboxEntry,
     Outcome,
@@ -89,6 +90,7 @@ TYPES: dict[type, str] = {
     Replace: "replace",
     Late: "late",
     Dismiss: "dismiss-contradiction",
+    LostEnding: "lost-ending",
     coordination.Grant: "lease.grant",
     coordination.Revoke: "lease.revoke",
     coordination.Expire: "lease.expire",
@@ -205,6 +207,8 @@ def _outbox(record: OutboxEntry) -> dict[str, Any]:
                 {"id": name, "position": position, "attempt": attempt, "result": json_or_text(result)}
                 for name, position, attempt, result in body.pop("rows")
             ]
+        case LostEnding():
+            body["digest"] = record.digest.hex()
         case Election():
             body["stages"] = [stage._asdict() for stage in record.stages]
         case Definitions():
@@ -264,6 +268,8 @@ def summary(row: Mapping[str, Any]) -> str:
             return f"begin-cancel of {count:,} between entries {first} and {end - 1}" + _note(content)
         case "late":
             return f"late success of {', '.join(each['id'] for each in content['attempts'])}"
+        case "lost-ending":
+            return f"lost-ending {content['id']}: {content['state']} before the restore"
         case "end-cancel":
             return f"end-cancel of the selection of entry {content['begun_at']}"
         case "expiry":
@@ -296,7 +302,8 @@ def summary(row: Mapping[str, Any]) -> str:
         case "tick":
             return "tick: advances cluster time"
         case "retention":
-            return f"retention: {retention_text(Retention(content['window_ns']).age_limit_ns, content['ended_max'])}"
+            window_ns = Retention(content["window_ns"]).age_limit_ns
+            return f"retention: {retention_text(window_ns, content['ended_max'], content['reuse_after_ns'])}"
         case "configuration":
             rest = [f", {key} {' '.join(content[key])}" for key in ("outgoing", "learners", "retired") if content[key]]
             return f"configuration: voters {' '.join(content['voters'])}" + "".join(rest)

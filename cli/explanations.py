@@ -27,7 +27,7 @@ def describe(code: str) -> dict[str, Any]:
     """The explanation of an error code, as JSON."""
     title, text = EXPLANATIONS[code]
     # These modules define further error classes.
-    importlib.import_module("..transport.client.link", __package__)
+    importlib.import_module("..client.link", __package__)
     importlib.import_module("..transport.acceptor", __package__)
     importlib.import_module("..outbox.handlers", __package__)
     kind = all_errors().get(code, UsageProblem)

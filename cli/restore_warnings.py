@@ -6,8 +6,7 @@ import time
 from pathlib import Path
 from typing import NamedTuple
 
-from ..base.levels import REPLACEMENT_LEVEL, SCOPES_LEVEL, STABLE_IDS_LEVEL, UNCERTAIN_LEVEL, VERDICTS_LEVEL
-from ..outbox.state.command_state import CommandState
+from ..base.levels import STABLE_IDS_LEVEL, VERDICTS_LEVEL
 from ..outbox.state.machine import OutboxMachine
 from ..outbox.state.on_end import MACHINE, is_timer
 
@@ -32,12 +31,11 @@ class RestoreWarnings(NamedTuple):
 
 def restore_warnings(machine: OutboxMachine) -> RestoreWarnings:
     now_ns = max(time.time_ns(), machine.cluster_time_ns)
-    uncertain, lines, expired = {}, [], 0
+    uncertain, lines = {}, []
     for resource, pending in sorted(machine.pending.items()):
         # A timer's effect is in the machine, which goes back with the log.
         outside = (each for each in pending.values() if not is_timer(resource, each.effect))
         due = [each for each in outside if each.not_before_ns <= now_ns]
-        expired += sum(0 < each.deadline_ns <= now_ns and each.state is not CommandState.IN_DOUBT for each in due)
         if due:
             uncertain[resource] = len(due)
             active = machine.tokens.get(resource)
@@ -47,8 +45,6 @@ def restore_warnings(machine: OutboxMachine) -> RestoreWarnings:
             )
     if unplaced := sum(count for count, _ in machine.unplaced.commands.values()):
         lines.append(f"further commands of the state machine that may have been executed since: {unplaced:,}")
-    if expired and machine.level < UNCERTAIN_LEVEL:
-        lines.append(f"commands past their deadline: {expired:,}; they wait until you run  fencepost cluster upgrade")
     if dead := sum(map(len, machine.dead.values())):
         lines.append(f"dead letters that may have been redriven since: {dead:,}; check them before you redrive")
     if failed := sum(map(len, machine.failed_follow_ups.values())):
@@ -57,7 +53,6 @@ def restore_warnings(machine: OutboxMachine) -> RestoreWarnings:
         lines.append("later cancellations are lost unless a source has kept them, so cancel those commands again")
     if machine.on_end and machine.level < STABLE_IDS_LEVEL:
         lines.append("a command that has ended since ends again, and its follow-up is executed again under a new id")
-        lines.append("if the feature level was raised since, use --hold, and raise it again before the release")
     # From this level on, such a default id is derived from the ended command, so its resource recognises the repeat.
     if machine.level < VERDICTS_LEVEL and any(each.resource == MACHINE for each in machine.on_end.values()):
         lines.append("what the state machine enqueues for such an ending is executed again too, if it has a default id")
@@ -66,14 +61,12 @@ def restore_warnings(machine: OutboxMachine) -> RestoreWarnings:
             "a naked resource executes a later command again if you resubmit it; check the resource first, "
             "also for that command's follow-ups"
         )
-    if machine.level >= REPLACEMENT_LEVEL:
-        lines.append(
-            "a row that was replaced since (submit --replace) can run again under its first id, unless its resource is "
-            "fenced in SQLite or PostgreSQL; use --hold, cancel such commands, and take their rows out of your files"
-        )
-    if machine.level >= SCOPES_LEVEL:
-        lines.append(
-            "leases granted since are unknown: a holder stops once it reaches the new cluster; "
-            "stop the holders that cannot, or wait for their TTL, before the cluster begins to work"
-        )
+    lines.append(
+        "a row that was replaced since (submit --replace) can run again under its first id, unless its resource is "
+        "fenced in SQLite or PostgreSQL; cancel such commands, and repeat their files only with --replace"
+    )
+    lines.append(
+        "leases granted since are unknown: a holder stops once it reaches the new cluster; "
+        "stop the holders that cannot, or wait for their TTL, before the release"
+    )
     return RestoreWarnings(uncertain, lines)

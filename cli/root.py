@@ -85,6 +85,7 @@ cert = FencepostGroup(
     help="Manage certificates.",
     examples=("fencepost cert show", "fencepost cert renew admin"),
     lazy={
+        "init": ("access.cert:init", "Create an authority, and the nodes' certificates."),
         "issue": ("access.cert:issue", "Issue a certificate."),
         "renew": ("access.cert:renew", "Replace certificates, or the authority."),
         "show": ("access.cert:show", "Show certificates, by default all in the authority's directory."),

@@ -86,7 +86,7 @@ def unknown_name(resources: Mapping[str, ResourceStatus], resource: str, effect:
     if resource not in resources:
         return f"the leader has no resource {resource!r}{_hint(resource, list(resources))}"
     effects = resources[resource].effects
-    if effects is UNSET or effect in effects:  # Older nodes do not list a resource's effects.
+    if effects is UNSET or effect in effects:
         return ""
     return f"resource {resource!r} has no effect {effect!r}{_hint(effect, effects)}"
 

@@ -42,6 +42,7 @@ from .requests import no_endpoint
 from .search import PROBE
 
 if TYPE_CHECKING:
+    from ..api.hold import Released
     from ..api.members import Member, Membership
     from ..api.proposals.codec import Codec
     from ..api.reload import Reloaded
@@ -127,8 +128,7 @@ class AdminClient:
 
         ``search`` is a part of the id, and ``error`` a part of the error in any letter case. ``since`` and ``until``
         limit the time of submission; a ``timedelta`` means that long ago. ``timeout_s`` applies to each page of the
-        list. Raises :class:`CommandInvalid`, :class:`NoLeader` or :class:`NoEndpoint`, and for ``newest_first``
-        :class:`LevelTooLow` if the leader runs version 0.1.0.
+        list. Raises :class:`CommandInvalid`, :class:`NoLeader` or :class:`NoEndpoint`.
         """
         now_ns = time.time_ns()
         since_ns, until_ns = (moment_ns(-abs(t) if isinstance(t, timedelta) else t, now_ns) for t in (since, until))
@@ -175,6 +175,23 @@ class AdminClient:
         from ..api.resources import ResumeResource
 
         return await self.ask(ResumeResource(resource, note), timeout_s=timeout_s)
+
+    async def release_cluster(
+        self, *, dry_run: bool = False, unchecked: Iterable[str] = (), timeout_s: Duration | None = None
+    ) -> Released:
+        """End the hold that follows a restore or forced recovery, as ``fencepost cluster release`` does.
+
+        Call it on an operator's word, and never at each start: the cluster then executes the commands that were
+        cancelled after its backup. A ``dry_run`` changes nothing, and lists the commands that would start. It is safe
+        to repeat. Raises :class:`WrongState` if the cluster was never held, if another cluster is at work on a source,
+        or if a source cannot be checked and is not in ``unchecked``. Also raises :class:`LevelTooLow`,
+        :class:`NoLeader`, :class:`NoEndpoint` or :class:`OutcomeUnknown`.
+        """
+        from ..api.hold import RELEASE_TIMEOUT_S, ReleaseCluster
+
+        names = (unchecked,) if isinstance(unchecked, str) else tuple(unchecked)
+        limit_s = max(self._timeout_s, RELEASE_TIMEOUT_S) if timeout_s is None else timeout_s
+        return await self.ask(ReleaseCluster(dry_run, unchecked=names), timeout_s=limit_s)
 
     async def members(self, *, timeout_s: Duration | None = None) -> list[Member]:
         """The voters and learners, as the leader sees them. Raises :class:`NoLeader` or :class:`NoEndpoint`."""
@@ -232,7 +249,7 @@ class AdminClient:
     async def redrive(
         self, operation_id: str | UUID, *, note: str = "", not_applied: bool = False, timeout_s: Duration | None = None
     ) -> CommandDecision:
-        """Retry a dead letter or a failed command under its id, at the end of its lane.
+        """Retry a dead letter or a failed command under its id. If its lane has gone on, it goes to the end.
 
         ``not_applied`` asserts that no earlier attempt took effect. If the resource reports that a dead letter was
         applied after all, the reply's ``did`` field is ``resolved``. Raises what :meth:`cancel` does.

@@ -84,7 +84,7 @@ class RetryingCall:
                     await asyncio.sleep(PROBE_PAUSE_S)
         except TimeoutError as error:
             message = f"no leader answered {self.method} within {self.timeout_s:g} s"
-            cause = endpoints.leader_out_of_reach() or NoLeader(
+            cause = endpoints.why_no_leader() or NoLeader(
                 message, tried=endpoints.tried(), next_step="fencepost status"
             )
             raise self._failure(endpoints.overload() or endpoints.credentials_refusal() or cause) from error

@@ -11,8 +11,10 @@ from uuid import UUID
 from ..base import values
 from ..base.errors import CommandInvalid
 from ..base.metadata import CarriesMetadata
+from ..base.names import check_name
 from ..base.times import moment_ns
 from ..outbox.state import codec
+from ..outbox.state.on_end import FOLLOW_UP_PREFIX
 
 
 class Command(CarriesMetadata, codec.Command):
@@ -69,7 +71,9 @@ def check_id(operation_id: str | UUID | None) -> str:
     if operation_id is None:
         return ""
     operation_id = id_text(operation_id)
-    codec.check_command(codec.Command(operation_id, "-", "-", "", b""))
+    check_name("operation id", operation_id, codec.OPERATION_ID_BYTES_MAX, required=True)
+    if FOLLOW_UP_PREFIX in operation_id:  # The outbox reserves some such ids, and refuses them here.
+        codec.check_sizes(codec.Command(operation_id, "-", "-", "", b""))
     return operation_id
 
 

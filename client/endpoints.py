@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from ..base.errors import Busy, FencepostError, HandshakeRefused, NoLeader, TlsFailed
 from ..transport.address import is_loopback
+from ..transport.wire.founders import waits_for
 from .link import ClientOptions, Endpoint
 
 ENDPOINTS_MAX = 64
@@ -22,6 +23,8 @@ class Endpoints:
         """The leader according to the last node that answered."""
         self.target = next(iter(self._by_address.values()))
         """The presumed leader."""
+        self.awaited: list[str] = []
+        """The voters that a new cluster's first election waits for, according to the last node that gave its status."""
 
     def __iter__(self) -> Iterator[Endpoint]:
         return iter(list(self._by_address.values()))
@@ -81,9 +84,11 @@ class Endpoints:
                 return Busy(message, tried=self.tried(), next_step=each.busy.next_step)
         return None
 
-    def leader_out_of_reach(self, consequence: str = "") -> NoLeader | None:
-        """The error to report if a running node names a leader, but this client cannot reach it at its address."""
+    def why_no_leader(self, consequence: str = "") -> NoLeader | None:
+        """The error to report if a new cluster waits for voters, or if this client cannot reach a leader's address."""
         named = self.named
+        if named is None and self.awaited and self.any_up:
+            return NoLeader(waits_for(self.awaited) + consequence, tried=self.tried(), next_step="fencepost status")
         if named is None or not self.any_up:
             return None
         if named.link is None and named.failures:

@@ -24,7 +24,6 @@ from typing import TYPE_CHECKING, Any
 
 from ..base.backoff import backoff
 from ..base.errors import FencepostError
-from ..base.levels import METADATA_LEVEL, NOTICE_LEVEL
 from ..outbox.requests import COMMIT_NOTICE, DONE_WITH_NOTICE, Answer, AnswerStatus, Wait
 from ..transport.alarm import NEVER, Alarm
 from ..transport.backoff import jittered_s
@@ -37,7 +36,6 @@ from .requests import (
     Request,
     closed_error,
     closing_of,
-    drop_trace,
     expiry_of,
     failure_of,
     held_back,
@@ -62,7 +60,7 @@ TIMEOUT_S_MAX = 1e9
 _DONE = int(AnswerStatus.DONE)
 _REFUSED = int(AnswerStatus.REFUSED)
 _UNKNOWN = int(AnswerStatus.UNKNOWN)
-_UNTIL_COMMITTED, _UNTIL_DONE = int(Wait.COMMITTED), int(Wait.DONE)
+_UNTIL_DONE = int(Wait.DONE)
 _S = 1_000_000_000
 
 
@@ -172,7 +170,7 @@ class Engine:
         proposals: list[tuple[int, bytes]] = []
         size, room = 0, ORDERED_MAX
         for at, first in enumerate(waiting):
-            run = (first,) if first.lane is None else self._lanes.run(first, link.supported_level)
+            run = (first,) if first.lane is None else self._lanes.run(first)
             # A lane is not cut to fill a frame, because its rest would have to wait for that frame's commit.
             if size >= BATCH_BYTES_MAX or (first.lane is not None and len(run) > room):
                 self._waiting = waiting[at:] + self._waiting
@@ -183,8 +181,6 @@ class Engine:
                     room -= 1
                     if error := self._lanes.obstacle(request):
                         self._fail(request, error)
-                if link.supported_level < METADATA_LEVEL and (error := drop_trace(request, link.endpoint.address)):
-                    self._fail(request, error)
                 if request.future.done():
                     self._forget(request)
                     continue
@@ -199,8 +195,7 @@ class Engine:
                 elif request.lane is None or request.wait != _UNTIL_DONE:
                     submits.append((request.request_id, request.wait, request.data))
                 else:  # The rest of the lane waits for this command's commit only.
-                    wait = DONE_WITH_NOTICE if link.supported_level >= NOTICE_LEVEL else _UNTIL_COMMITTED
-                    submits.append((request.request_id, wait, request.data))
+                    submits.append((request.request_id, DONE_WITH_NOTICE, request.data))
                 size += len(request.data)
         link.outstanding += len(submits) + len(proposals)
         if submits:
@@ -275,8 +270,6 @@ class Engine:
                 continue  # Another node has already answered, or the request has expired.
             if answer.status != _DONE:
                 self._not_done(link, request, answer)
-            elif link.supported_level < NOTICE_LEVEL and _lacks_outcome(request, answer):
-                self._ask_for_outcome(link, request, answer)
             else:
                 self._forget(request)
                 first = first or request
@@ -289,14 +282,6 @@ class Engine:
             now = self._now()
             self.search.executed_by(link.endpoint, now)
             self.reroutes.answered(link.endpoint.address, first.started_ns, now)
-
-    def _ask_for_outcome(self, link: ClientLink, request: Request, answer: Answer) -> None:
-        """An older node has reported the commit in place of a notice. Send the request again, to wait for its end."""
-        if request.link is link:
-            note_commit(request, answer)
-            self._leave_lane(request)
-            self._maybe_executed(request, f"it is committed at index {answer.index}, and has not finished")
-            self.may_send()
 
     def _not_done(self, link: ClientLink, request: Request, answer: Answer) -> None:
         if answer.index and request.link is link:  # The command is in the log, so nothing can overtake it any more.
@@ -476,7 +461,3 @@ class Engine:
         for endpoint in self.endpoints:
             if endpoint.link is not None:
                 endpoint.link.closed = True
-
-
-def _lacks_outcome(request: Request, answer: Answer) -> bool:
-    return request.wait == _UNTIL_DONE and not request.proposal and not answer.code and answer.state != "succeeded"

@@ -1,8 +1,7 @@
 """The client through which a node forwards requests to the leader, and asks other nodes.
 
 It speaks the client protocol, but dials the peer port, since a firewall or a loopback address may close the client port
-to other nodes. It has connections of its own, so Raft's messages never wait behind its requests. Nodes up to 0.7.0 take
-such requests only on their client port.
+to other nodes. It has connections of its own, so Raft's messages never wait behind its requests.
 """
 
 from __future__ import annotations

@@ -15,7 +15,6 @@ from collections import OrderedDict
 from itertools import islice, takewhile
 
 from ..base.errors import CommandInvalid, FencepostError, OperationIdExpired, OperationIdReused, TooLarge
-from ..base.levels import ORDERED_LEVEL
 from .requests import Lane, Request, held_back
 
 ORDERED_MAX = 256
@@ -48,11 +47,10 @@ class Lanes:
         """The first request of this one's lane, which is the request itself if it waits for no other."""
         return request if request.lane is None else next(iter(self._lanes[request.lane].values()))
 
-    def run(self, first: Request, supported_level: int) -> list[Request]:
+    def run(self, first: Request) -> list[Request]:
         """The first request of a lane, with those that may follow it in its frame."""
         assert first.lane is not None
-        room = 1 if self.strict and supported_level < ORDERED_LEVEL else ORDERED_MAX
-        return list(takewhile(lambda each: each.link is None, islice(self._lanes[first.lane].values(), room)))
+        return list(takewhile(lambda each: each.link is None, islice(self._lanes[first.lane].values(), ORDERED_MAX)))
 
     def failed(self, request: Request, error: FencepostError) -> None:
         """End a strict lane at this request. Call it before the request leaves its lane."""

@@ -70,8 +70,6 @@ class ClientLink(OutgoingConnection):
         """The number of unanswered requests and calls. A silent link is treated as broken only while this is not 0."""
         self.calls: dict[int, asyncio.Future[Any]] = {}
         self.incarnation = 0
-        self.supported_level = 1
-        """The highest feature level that the node supports. Versions before 0.3.0 do not report it to clients."""
         self.to_follower = False
         """The node last said that it is not the leader."""
         self.names_own_address = False
@@ -92,7 +90,6 @@ class ClientLink(OutgoingConnection):
     def _welcomed(self, welcome: Welcome) -> None:
         self._owner.welcomed(self, welcome)
         self.cluster_id = welcome.cluster_id
-        self.supported_level = welcome.supported_level
         self.endpoint.node_id = welcome.node_id
 
     def _replied(self, frame_type: int, body: Any) -> None:

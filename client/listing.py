@@ -9,9 +9,7 @@ from typing import Protocol
 from ..api.commands import LIST_LIMIT_MAX, CommandSummary, ListCommands
 from ..api.method import R, Request
 from ..api.status import Status
-from ..base.levels import NEWEST_FIRST_LEVEL, SCHEDULED_FILTER_LEVEL
 from ..base.times import Duration
-from ..raft.core.level import FIRST_VERSIONS, LevelTooLow
 
 
 class _Client(Protocol):
@@ -37,19 +35,10 @@ class Listing(AsyncIterator[CommandSummary]):
         query, rows = self._query, list[CommandSummary]()
         while self._left > 0 and not rows:
             query.limit = int(min(self._left, LIST_LIMIT_MAX))
-            # Older versions ignore these options. The leader may change between pages, so check before each.
-            if query.order == "newest":
-                await self._require(NEWEST_FIRST_LEVEL, "lists only the oldest first")
-            if query.scheduled is not None:
-                await self._require(SCHEDULED_FILTER_LEVEL, "does not say which commands are scheduled")
             page = await self._client.ask(query, timeout_s=self._timeout_s)
-            rows, query.after_index = [row for row in page.commands if query.matches(row)], page.next_after
+            rows, query.after_index = page.commands, page.next_after
             self._left = self._left - len(rows) if page.next_after else 0
         return rows
-
-    async def _require(self, level: int, lack: str) -> None:
-        if (await self._client.status(timeout_s=self._timeout_s)).supported_level < level:
-            raise LevelTooLow(f"the leader {lack}; upgrade it to {FIRST_VERSIONS[level]} or later")
 
     async def __anext__(self) -> CommandSummary:
         if not self._rows:

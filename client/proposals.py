@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Callable
+from contextlib import suppress
 from functools import lru_cache
 from typing import Any, NamedTuple
 
@@ -16,7 +17,7 @@ from ..api.proposals.codec import Codec, MsgpackCodec, checked, encoded
 from ..api.proposals.envelope import (
     APPLIED,
     Envelope,
-    Retention,
+    ProposalRetention,
     as_resent,
     decode_names,
     decode_result,
@@ -32,7 +33,6 @@ from ..base.errors import (
     FencepostError,
     NoEndpoint,
     NoLeader,
-    NotFound,
     OperationIdExpired,
     OutcomeUnknown,
 )
@@ -76,19 +76,17 @@ class Proposer:
     async def propose(self, proposal: Proposal, timeout_s: float) -> Proposed[Any]:
         timeout_s = min(timeout_s, TIMEOUT_S_MAX)
         deadline = self._now() + timeout_s
-        plain, was_refused = _plain_bytes(proposal), False
+        plain = _plain_bytes(proposal)
         if plain is not None and not (self._rules and self._rules.has_machine) and not looks_like_entry(plain):
-            try:
+            with suppress(CommandInvalid):
                 return Proposed(*await self._send(plain, "", timeout_s))
-            except CommandInvalid:
-                was_refused = True
         command, results = _encode(proposal, plain), _results_of(proposal)
         if self._now() >= self._fresh_until:
             await self._refresh(deadline, timeout_s)
         rules = self._rules
         if rules is None or not rules.has_machine:
-            if plain is None or (rules is None and was_refused):
-                raise _too_old() if rules is None else _no_machine()
+            if plain is None:
+                raise _no_machine()
             return Proposed(*await self._send(plain, "", self._left_s(deadline)))
         _require_codecs(proposal, rules)
         return await self._until_answered(proposal, command, results, rules, deadline)
@@ -97,7 +95,7 @@ class Proposer:
         self, proposal: Proposal, command: bytes, results: Codec[Any], rules: ProposalRules, deadline: float
     ) -> Proposed[Any]:
         name, unknown = proposal.operation_id, None
-        retention = Retention(rules.ids, rules.result_bytes, rules.seconds) if name else None
+        retention = ProposalRetention(rules.ids, rules.result_bytes, rules.seconds) if name else None
         entry = first = encode_envelope(Envelope(name, retention, command))
         kind: type = type(proposal.value)
         fields = _fields_of(kind) if proposal.commands is None else None
@@ -153,7 +151,7 @@ class Proposer:
             raise no_endpoint(within, endpoints)
         raise (
             endpoints.overload()
-            or endpoints.leader_out_of_reach(safe)
+            or endpoints.why_no_leader(safe)
             or NoLeader(f"no leader {within}{safe}", tried=endpoints.tried(), next_step="fencepost status")
         )
 
@@ -163,8 +161,6 @@ class Proposer:
         try:
             reply = await RetryingCall(self._engine, request.method.name, {}, timeout_s).to_leader()
             self._rules = request.parse_reply(reply)
-        except NotFound:
-            self._rules, self._fresh_until = None, -math.inf
         except FencepostError as error:
             return error
         else:
@@ -241,13 +237,6 @@ def _proposed(answer: Answer, results: Codec[Any]) -> Proposed[Any]:
     if applied.reason_or_ids:
         made.command_ids = tuple(filter(None, decode_names(applied)[1]))
     return made
-
-
-def _too_old() -> CommandInvalid:
-    return CommandInvalid(
-        "the leader runs release 0.7.0 or older, in which a state machine takes proposals only from Node.propose",
-        next_step="upgrade fencepost on every node",
-    )
 
 
 def _no_machine() -> CommandInvalid:

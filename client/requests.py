@@ -19,12 +19,8 @@ from ..base.errors import (
     OutcomeUnknown,
     TransportError,
 )
-from ..base.levels import METADATA_LEVEL
-from ..base.metadata import without_trace
 from ..base.values import suggested
 from ..outbox.requests import Answer
-from ..outbox.state.codec import METADATA_HEAD, decode_submission, encode, with_metadata
-from ..raft.core.level import FIRST_VERSIONS, LevelTooLow
 from ..transport.wire.codec import ErrorBody, error_of
 from .endpoints import Endpoints
 from .link import ClientLink
@@ -88,25 +84,6 @@ def is_almost_over(request: Request, now_ns: int) -> bool:
     return now_ns > request.deadline_ns - int(last_s * 1_000_000_000)
 
 
-def drop_trace(request: Request, address: str) -> FencepostError | None:
-    """Remove the trace context from a request, for an older node that cannot decode metadata.
-
-    Returns an error if the request carries any other metadata.
-    """
-    if request.proposal or not request.data.startswith(METADATA_HEAD):
-        return None
-    command = decode_submission(request.data)
-    if not without_trace(command.metadata):
-        request.data = encode(with_metadata(command, None))
-        return None
-    version = FIRST_VERSIONS[METADATA_LEVEL]
-    refusal = LevelTooLow(
-        f"metadata needs feature level {METADATA_LEVEL}, and {address} runs a version before {version}",
-        next_step=f"once every member runs {version} or later:  fencepost cluster upgrade",
-    )
-    return after_unknown(failure_of(request, []) if request.uncertain else None, refusal)
-
-
 def closed_error() -> TransportError:
     return TransportError("the client was closed", next_step="open a new one")
 
@@ -164,7 +141,7 @@ def expiry_of(request: Request, first: Request, endpoints: Endpoints) -> Fencepo
     return (
         endpoints.overload()
         or endpoints.credentials_refusal()
-        or (kind is NoLeader and endpoints.leader_out_of_reach(", so nothing was committed; safe to retry"))
+        or (kind is NoLeader and endpoints.why_no_leader(", so nothing was committed; safe to retry"))
         or kind(
             f"no leader {within}, so nothing was committed; safe to retry",
             tried=tried,

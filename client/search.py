@@ -306,6 +306,7 @@ class LeaderSearch:
         endpoint.last_status = f"up, {role} in term {term}, " + (
             f"leader {leader}" if leader else last_leader_of(status)
         )
+        self.endpoints.awaited = status.get("history", {}).get("awaited", [])
         link.to_follower = role != "leader"
         link.leader_term = term if role == "leader" else 0
         leads = role == "leader" and all(each.link.leader_term <= term for each in self.endpoints if each.link)

@@ -121,6 +121,7 @@ class SyncClient:
     discard = _blocking(Client.discard)
     pause = _blocking(Client.pause)
     resume = _blocking(Client.resume)
+    release_cluster = _blocking(Client.release_cluster)
     ask = _blocking(Client.ask)
     ask_all = _blocking(Client.ask_all)
     backup = _blocking(Client.backup)

@@ -1,1 +1,1 @@
-"""The embedding API: ``Node`` and ``Outbox`` run a cluster node inside an application."""
+"""A node in your program: ``Node``, ``Log`` and ``Node.single``."""

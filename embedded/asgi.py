@@ -44,7 +44,7 @@ class MountedApp:
             await error_answer(TransportError(error.message, next_step=error.next_step))(scope, receive, send)
 
     async def _serve(self, running: RunningNode, scope: Scope, receive: Receive, send: Send) -> None:
-        if running.server.loop.stopped and running.failure is None:  # The cause is only for callers that are admitted.
+        if running.server.loop.stopped and running.failure is None:  # Only admitted callers may see a failure's cause.
             raise TransportError("the node has stopped")
         if self._app is None:
             self._app = NodeApp(running.server, trust_all=self._trust_all)

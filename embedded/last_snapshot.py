@@ -8,6 +8,7 @@ from typing import Any
 
 from ..base.errors import SnapshotFailed, StorageError
 from ..base.logs import get_logger
+from ..base.redaction import redacted
 from ..machines.hosts.memory.state import EmbeddedMachine
 from ..raft.core.events import CompactLog
 from ..raft.core.snapshot import label_at
@@ -60,7 +61,7 @@ class LastSnapshot:
         except TimeoutError:
             _not_taken(f"writing it has taken more than {WRITE_S:g} s")
         except (SnapshotFailed, StorageError) as error:
-            _not_taken(str(error))
+            _not_taken(redacted(error))
 
     async def _stop_at_rest(self) -> None:
         """Stop the node's loop between two batches, so that the state is that of the applied index."""

@@ -9,13 +9,14 @@ from contextlib import aclosing
 from functools import partial
 from pathlib import Path
 from types import TracebackType
-from typing import IO, Any, Generic, Literal, TypeVar, overload
+from typing import IO, Any, Generic, Literal, TypeVar, cast, overload
 from uuid import UUID
 
 from ..api.cluster import TransferLeader
+from ..api.hold import Released
 from ..api.members import Member, Membership
 from ..api.proposals.codec import Codec, checked, fields_of
-from ..api.proposals.envelope import Envelope, Retention, checked_retention, encode_envelope, wrap
+from ..api.proposals.envelope import Envelope, ProposalRetention, checked_retention, encode_envelope, wrap
 from ..application.outbox import Outbox
 from ..application.runtimes import Runtime
 from ..base.durations import optional_seconds
@@ -58,17 +59,17 @@ T = TypeVar("T")
 
 TIMEOUT_S = 30.0
 """Default timeout of proposals, submissions and reads."""
-DEFAULT_RETENTION = Retention()
+DEFAULT_RETENTION = ProposalRetention()
 
 
 class Node(Generic[C, R]):
     """A cluster node in this process. Enter it once with ``async with``; it runs on that event loop.
 
     ``settings`` is a :class:`NodeSettings` or the path of a configuration file, which may also define resources.
-    ``machine`` is a :class:`DiskStateMachine`, or a :class:`StateMachine` in its initial state; one that an earlier
-    node used is reset to its initial snapshot. ``commands`` and ``results`` are the codecs of its proposals and
-    results, by default msgpack for the types in the annotations of ``apply``. Methods may be called from any event loop
-    in the process.
+    ``machine`` is a :class:`Log`, a :class:`DiskStateMachine`, or a :class:`StateMachine` in its initial state; one
+    that an earlier node used is reset to its initial snapshot. ``commands`` and ``results`` are the codecs of its
+    proposals and results, by default msgpack for the types in the annotations of ``apply``. Methods may be called from
+    any event loop in the process.
 
     If the disk or the state machine fails, the node stops and pending calls fail. The error is raised by
     :meth:`stopped`, by later calls, and on leaving ``async with``.
@@ -87,6 +88,22 @@ class Node(Generic[C, R]):
 
     @overload
     def __init__(
+        self: Node[Any, Any],
+        settings: NodeSettings | Path | str,
+        machine: Log[Any],
+        *,
+        outbox: Outbox | None = None,
+        retention: ProposalRetention = ...,
+        on_error: Literal["abandon", "stop"] | None = None,
+        skip_entries: Collection[int] = (),
+        hold_version: bool = False,
+        snapshot_at_stop: bool = False,
+        lease_reads: bool = False,
+        start_wait_s: Duration | None = ...,
+    ) -> None: ...
+
+    @overload
+    def __init__(
         self,
         settings: NodeSettings | Path | str,
         machine: AnyMachine[C, R],
@@ -94,7 +111,7 @@ class Node(Generic[C, R]):
         outbox: Outbox | None = None,
         commands: Codec[C] | None = None,
         results: Codec[R] | None = None,
-        retention: Retention = ...,
+        retention: ProposalRetention = ...,
         on_error: Literal["abandon", "stop"] | None = None,
         skip_entries: Collection[int] = (),
         hold_version: bool = False,
@@ -106,12 +123,12 @@ class Node(Generic[C, R]):
     def __init__(
         self,
         settings: NodeSettings | Path | str,
-        machine: AnyMachine[C, R] | None = None,
+        machine: AnyMachine[C, R] | Log[Any] | None = None,
         *,
         outbox: Outbox | None = None,
         commands: Codec[C] | None = None,
         results: Codec[R] | None = None,
-        retention: Retention = DEFAULT_RETENTION,
+        retention: ProposalRetention = DEFAULT_RETENTION,
         on_error: Literal["abandon", "stop"] | None = None,
         skip_entries: Collection[int] = (),
         hold_version: bool = False,
@@ -137,6 +154,9 @@ class Node(Generic[C, R]):
         self._outbox = outbox
         self._host: MachineHost | None = None
         self._machine: ProposalApplier[C, R] | None = None
+        self._user_machine = machine
+        self._log = machine if isinstance(machine, Log) else None
+        machine = cast("AnyMachine[C, R] | None", machine if self._log is None else self._log._machine)
         if machine is not None:
             check_methods(machine)
             own_commands, own_results = (None, None) if commands and results else codecs_of(machine)
@@ -154,13 +174,11 @@ class Node(Generic[C, R]):
             self._machine = self._host.applier
         self._running_node: RunningNode | None = None
         self._owner_loop: OwnerLoop | None = None
-        self._user_machine = machine
-        self._log = machine if isinstance(machine, Log) else None
         self._use: MachineUse | None = None
         self._platform = Platform()
         self._runtime: Runtime = own_thread
         self._before_start: Callable[[RunningNode], None] = lambda running: None
-        """May refuse the start, once the log is read and before anything is written to it."""
+        """A hook that may refuse the start. It runs after the log is read, and before anything is written to it."""
         self._start_wait_s = None if start_wait_s is None else seconds(start_wait_s)
         self._patience = Patience()
         self._starting = asyncio.Lock()
@@ -265,7 +283,7 @@ class Node(Generic[C, R]):
         error that says whether they may have taken effect.
         """
         self._patience.stop.set()
-        async with self._starting:  # A start that is in progress ends first.
+        async with self._starting:  # Wait for a start that is in progress to end.
             running = self._running_node
         try:
             if running is not None:
@@ -307,9 +325,8 @@ class Node(Generic[C, R]):
         *,
         id: str | UUID | None = None,
         timeout_s: Duration | None = None,
-        timeout: Duration | None = None,  # noqa: ASYNC109 - covers retries
     ) -> Applied[R]:
-        """Commit and apply a proposal. Works on any node. ``timeout_s``, or ``timeout``, defaults to 30 seconds.
+        """Commit and apply a proposal. Works on any node. ``timeout_s`` defaults to 30 seconds.
 
         With an ``id`` the proposal is applied once, across nodes, failovers and restarts, and repeats return the first
         result until the id expires (:class:`ProposalRetention`). Without one, a lost response leaves the outcome
@@ -321,7 +338,7 @@ class Node(Generic[C, R]):
         or the error that stopped the node.
         """
         if (owner := self._owner_loop) is not None and owner.is_elsewhere():
-            return await owner.run(Node.propose(self, command, id=id, timeout_s=timeout_s, timeout=timeout))
+            return await owner.run(Node.propose(self, command, id=id, timeout_s=timeout_s))
         running = self._running
         if self._machine is None:
             raise ConfigurationError("this node has no state machine", next_step="Node(settings, machine)")
@@ -331,7 +348,7 @@ class Node(Generic[C, R]):
         fields = self._fields
         wrapped = None if fields is None else lambda sent: wrap(sent, fields.dispensable(data))
         return await running.submissions.propose(
-            entry, operation_id, self._results, optional_seconds(timeout_s, timeout), wrapped
+            entry, operation_id, self._results, optional_seconds(timeout_s), wrapped
         )
 
     async def read(
@@ -340,7 +357,6 @@ class Node(Generic[C, R]):
         *,
         consistency: str = "linearizable",
         timeout_s: Duration | None = None,
-        timeout: Duration | None = None,  # noqa: ASYNC109 - covers retries
     ) -> T:
         """Return ``query()``, called on the node's loop once the local state satisfies ``consistency``.
 
@@ -351,12 +367,12 @@ class Node(Generic[C, R]):
         With a machine on disk, the call is ``query(view)``, and runs on another thread. It is interrupted if this
         call times out or is cancelled.
 
-        Raises :class:`NoLeader` if no quorum confirms the read within ``timeout_s`` (or ``timeout``; default 30).
+        Raises :class:`NoLeader` if no quorum confirms the read within ``timeout_s`` (default 30).
         """
         if (owner := self._owner_loop) is not None and owner.is_elsewhere():
-            work = Node.read(self, query, consistency=consistency, timeout_s=timeout_s, timeout=timeout)
+            work = Node.read(self, query, consistency=consistency, timeout_s=timeout_s)
             return await owner.run(work)
-        return (await self._running.reads.ask(query, consistency, optional_seconds(timeout_s, timeout)))[0]
+        return (await self._running.reads.ask(query, consistency, optional_seconds(timeout_s)))[0]
 
     @on_owner_loop
     async def read_with_index(
@@ -407,6 +423,14 @@ class Node(Generic[C, R]):
         """As :meth:`Client.backup`, from this node, which need not lead. Encoding the state has no time limit."""
         await self.read(no_query)  # The read waits until any election in progress has ended.
         return await save_from_node(self._running.connection.ask, path, overwrite)
+
+    @on_owner_loop
+    async def release_cluster(
+        self, *, dry_run: bool = False, unchecked: Iterable[str] = (), timeout_s: Duration | None = None
+    ) -> Released:
+        """As :meth:`Client.release_cluster`, on any node. ``status.held`` says whether the cluster waits for it."""
+        client = self._running.submissions.client
+        return await client.release_cluster(dry_run=dry_run, unchecked=unchecked, timeout_s=timeout_s)
 
     # -- members ------------------------------------------------------------------------------------
 
@@ -495,16 +519,13 @@ class Node(Generic[C, R]):
         """
         return (await self._running.connection.ask(TransferLeader(target))).leader
 
-    led = wait_for_leader
-    hand_over = transfer_leadership
-
     def asgi(self, *, insecure: bool = False) -> Callable[[Any, Any, Any], Any]:
         """The HTTP API and status page as an ASGI application, to mount under any prefix (docs/http.md).
 
-        It answers 503 while the node is not running. Callers beyond loopback need a token. With ``insecure``, all
-        callers have every right, so your application must authenticate them.
+        It answers 503 while the node is not running. All callers but the node's own user need a token. With
+        ``insecure``, all callers have every right, so your application must authenticate them.
         """
-        from .asgi import MountedApp  # Loads the HTTP libraries.
+        from .asgi import MountedApp  # This is imported late, because it loads the HTTP libraries.
 
         return MountedApp(lambda: (self._running_node, self._owner_loop), trust_all=insecure)
 

@@ -1,4 +1,4 @@
-"""``Node.read``: has a read confirmed, runs its query, and tries again until its deadline."""
+"""``Node.read``: gets a read confirmed, runs its query, and tries again until its deadline."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from ..raft.node.calls import not_leader
 from ..raft.node.reads import unconfirmed
 from ..raft.reports import Consistency
 from ..server.calls.deadlines import Deadlines
+from ..transport.wire.founders import waits_for
 
 if TYPE_CHECKING:
     from ..server.node import Server
@@ -28,7 +29,7 @@ _STALE = Consistency.STALE
 
 @dataclass(slots=True)
 class _Try:
-    """Both the ``ReadSink`` that waits for the confirmation, and the ``Query`` that a host answers."""
+    """One try of a read. It is the ``ReadSink`` that awaits the confirmation, and the ``Query`` for the host."""
 
     function: Callable[..., Any]
     with_index: bool
@@ -122,6 +123,8 @@ class Reads:
             await self._node.watch.leadership_changed(within_s=min(READ_PAUSE_S, deadline - self._loop.time()))
             if deadline - self._loop.time() < 1e-6:  # A timer may fire early by the resolution of its clock.
                 break
+        if awaited := server.history.awaited():
+            why = waits_for(awaited)
         stalled = server.applier.condition.reason
         raise NoLeader(
             f"no quorum confirmed a read within {within_s:g} s: {stalled or why}",

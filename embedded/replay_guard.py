@@ -48,7 +48,7 @@ class Record(msgspec.Struct, frozen=True):
     """The initial state, if it is small."""
     started: Fingerprint | None = None
     left: Fingerprint | None = None
-    """With ``started``, the states at both ends of the last run that applied commands; None after a crash."""
+    """``started`` and ``left`` are the states at both ends of the last run with commands; None after a crash."""
     index: int = 0
     """The applied index at the last close."""
     keeps_state: bool = False
@@ -99,7 +99,7 @@ class ReplayGuard:
             self._take_as_initial()
         elif record.left is not None and now != record.left:
             self._record = replace(record, keeps_state=False)
-            if now == record.started:  # The commands of the last run have left no trace.
+            if now == record.started:  # The last run left no trace, so this is the initial state.
                 self._take_as_initial()
         elif record.left is not None and now != record.started:
             self._record = replace(record, keeps_state=True)
@@ -157,14 +157,14 @@ class ReplayGuard:
         _LOG.warning("state_machine_unverified", machine=self._name, reason=reason, next_step=_IF_KEPT)
 
     def _watch(self, entry: Entry) -> bytes:
-        """Apply an entry that the machine has had before. If it is not skipped, begin again from the initial state."""
+        """Apply an entry that the machine has had before. If that changes it, begin again from the initial state."""
         adapter = self._adapter
         adapter.intercept = None
         if entry.index > self._record.index:
             return adapter.apply(entry)
         try:
             result = adapter.apply(entry)
-        except Exception:  # For example, a row exists already.
+        except Exception:  # The kept state may be the cause, for example if a row exists already.
             if not self._begin_again(self._fingerprint()):
                 raise
             return self._retry(entry)

@@ -29,7 +29,7 @@ SNAPSHOT_POLL_S = 0.02
 
 _STARTED: weakref.WeakSet[Server] = weakref.WeakSet()
 _HOSTS: weakref.WeakValueDictionary[str, MachineHost] = weakref.WeakValueDictionary()
-"""The latest host of each data directory. A long call can keep its machine open after its node has closed."""
+"""The latest host of each data directory. A new node waits for it, since a long call can keep its machine open."""
 
 
 class RunningNode:
@@ -83,7 +83,7 @@ class RunningNode:
         server.loop.observe(self.status)
 
     async def start(self, patience: Patience) -> None:
-        if self.server.staging is not None:  # A state that is refused must keep the node from joining its peers.
+        if self.server.staging is not None:  # Open the machine first, so a refused state keeps the node offline.
             await self.server.staging.opened
             self.raise_if_failed()
         await self.server.start(patience)
@@ -112,14 +112,13 @@ class RunningNode:
         await self.submissions.end(as_error(failure))
 
     async def _end_submissions(self) -> None:
-        """The Raft loop has stopped by now, and has failed each pending request with the correct outcome."""
+        """End the submissions. The stopped Raft loop has already given each pending request its true outcome."""
         if self._guard is not None:
             self._guard.cancel()
         await self.submissions.end(self.failure or TransportError("the node was closed"))
 
     @property
     def failure(self) -> FencepostError | None:
-        """The error that stopped the node, if any."""
         failed = self.server.loop.failed
         return as_error(failed.result()) if failed.done() else None
 

@@ -58,7 +58,7 @@ class NodeSettings:
     http: str = ""
     """Address for the HTTP API, status page, probes and metrics; empty to disable."""
     http_require_credential: bool = False
-    """Refuse anonymous callers of the HTTP API, on loopback too."""
+    """Every caller of the HTTP API needs a token, even the node's own user."""
     peers: Mapping[str, str] = field(default_factory=dict)
     """The ``peer`` address of every other node, by node id. At the first start, these and this node are the voters of a
     new cluster. Naming peers later adds no members; use ``join`` and :meth:`Node.add_member`."""
@@ -66,13 +66,13 @@ class NodeSettings:
     """Wait to be added to an existing cluster with :meth:`Node.add_member` or ``fencepost member add``."""
     bootstrap: bool = True
     """Found the cluster if the data directory is empty. If false, such a start fails with ``DIRECTORY_EMPTY``,
-    unless ``join`` is set. Turn it off after the first start, so that lost volumes cannot found a second cluster."""
+    unless ``join`` is set. A founding needs every voter, so this matters only if all of them lose their volumes."""
     incarnation: int = 1
     """The cluster's incarnation, for a node that joins after an import, a restore or a forced recovery. A member's
     ``status.incarnation`` gives it. Read only while the data directory is empty."""
     tls: TlsSettings = field(default_factory=TlsSettings)
     insecure: bool = False
-    """Declare that connections without TLS are safe even on addresses other than loopback."""
+    """Without TLS, give every right to whoever reaches a port, from any machine."""
     priority: int = 0
     """From 0 to 1000. A leader hands over to a voter with a higher priority that has been ready for a while."""
     heartbeat_s: Duration = 0.1
@@ -92,6 +92,8 @@ class NodeSettings:
     """How long a finished command is remembered; 0 for no limit. The leader's setting applies."""
     retention_count: int = RETENTION_COUNT
     """The most finished commands to remember; 0 for no limit. Those of the last ten minutes are always kept."""
+    reuse_ids_after_s: Duration | None = None
+    """How long after a command has finished its id may be used again, if the command is forgotten; None for never."""
     drain_timeout_s: Duration = DRAIN_TIMEOUT_NS / SECOND
     """How long closing waits for async handlers before it cancels them. Plain ones get the rest of their timeout."""
     stall_after_s: Duration = STALL_AFTER_NS / SECOND
@@ -138,6 +140,7 @@ def configuration_of(settings: NodeSettings | Path | str) -> NodeConfiguration:
             retention_ns=duration_ns(settings.retention_s),
             drain_timeout_ns=duration_ns(settings.drain_timeout_s),
             retention_count=_count(settings.retention_count),
+            reuse_ids_after_ns=None if settings.reuse_ids_after_s is None else duration_ns(settings.reuse_ids_after_s),
             stall_after_ns=duration_ns(settings.stall_after_s),
         ),
     )
@@ -171,7 +174,7 @@ def _as_is(value: object) -> object:
 
 
 def _count(value: Any) -> Any:
-    """A number as a whole one. Programs write ``math.inf`` for "no limit"."""
+    """Convert a number to an int. That includes ``math.inf``, which programs write for "no limit"."""
     return int(min(value, sys.maxsize)) if isinstance(value, int | float) and not isinstance(value, bool) else value
 
 
@@ -209,6 +212,7 @@ _FILE_KEYS: dict[str, tuple[str, Callable[[Any], object]]] = {
     "retention_s": ("outbox.retention", _duration),
     "drain_timeout_s": ("outbox.drain_timeout", _duration),
     "retention_count": ("outbox.retention_count", _count),
+    "reuse_ids_after_s": ("outbox.reuse_ids_after", _duration),
     "stall_after_s": ("outbox.stall_after", _duration),
 }
 """For each field of :class:`NodeSettings`: its key in a file, and its value as a file would give it."""

@@ -26,6 +26,7 @@ from ..server.config.cluster_files import HTTP_PORT_OFFSET, client_address
 from ..server.drill.permits import Part
 from ..sources.ownership import check_claim, check_owner
 from ..sources.settings import create_table
+from ..sources.shortfall import check_tables
 from ..sources.table import Owner, SourceState
 from ..storage.directory.formatting import IDENTITY, RESTORING, Identity
 from ..storage.directory.identity import ensure_identity, read_identity
@@ -37,7 +38,7 @@ if TYPE_CHECKING:
     from .node import Node
 
 ADDRESS = "127.0.0.1:7001"
-"""The peer address of the first node whose client address the command line tries by default."""
+"""The default peer address. It is chosen so that the command line finds the node without options."""
 POLL_S = 0.2
 """How often a process that stands by tries to take the directory, and one with the node looks for new effects."""
 AFTER_FAILURE_S = 5.0
@@ -86,7 +87,7 @@ class SingleNode:
         """The revision of the outbox that the node was last given."""
         self._create_tables = create
         self._created: set[str] = set()
-        """The sources whose tables were created. A drill waits for its permits, and a held cluster for its release."""
+        """The sources whose tables were created. In a drill or a held cluster, creating them waits for permission."""
         self._runtime: Runtime | None = None
         # The node has a thread of its own, so that a request or handler that blocks cannot stall it.
         self._thread = PerProcess(lambda: LoopThread("fencepost-node"), lambda _: self._forked())
@@ -160,7 +161,7 @@ class SingleNode:
             return self._left
 
     def _forked(self) -> None:
-        """A child has no part in its parent's node, but may run one of its own, as a worker of gunicorn does."""
+        """Forget the parent's node in a forked child, which may then run its own, as a worker of gunicorn does."""
         self._outbox._submitter = self._outbox._owner_loop = self._outbox._take_in = self.node = self.error = None
         self._runtime = self._task = None
         self._stopping = asyncio.Event()
@@ -170,15 +171,16 @@ class SingleNode:
 
     async def _begin(self) -> None:
         self._task = asyncio.current_task()
-        # A release that overlaps the previous one stands by at first. It must fail now, while that one still runs.
+        # Check the sources even if this process only stands by, so that a bad release fails while the old one runs.
         sources = self._outbox._source_settings().values()
         for source in sources:
             source.connector(os.environ)
         await self._take_over()
-        # The other process may not have got that far.
-        if self.node is None and self._create_tables and not _has_waiting_cluster(self._data_dir):
-            for source in sources:
+        # The process that has the node may not have created the tables yet, so do that here too.
+        if self.node is None and not _has_waiting_cluster(self._data_dir):
+            for source in sources if self._create_tables else ():
                 await create_table(source)
+            await check_tables(sources)
         self._task = asyncio.create_task(self._supervise(), name="fencepost-single")
 
     async def _end(self) -> None:
@@ -197,9 +199,9 @@ class SingleNode:
                     if self._is_wanted():
                         await self._take_over()
                         self.error = None
-                except Exception as error:  # Whatever the cause, the application would go on without its effects.
+                except Exception as error:  # Retry after any error, or the application would run without effects.
                     failure = self.error = as_error(error)
-                    _LOG.error("node failed", code=failure.code, error=failure.message, next_step=failure.next_step)
+                    _LOG.error("node failed", code=failure.code, error=failure, next_step=failure.next_step)
                     await asyncio.wait([stopping], timeout=AFTER_FAILURE_S)
 
     def _is_wanted(self) -> bool:
@@ -249,10 +251,10 @@ class SingleNode:
         """Start the node, unless another process has its directory."""
         if os.path.exists(self._data_dir / IDENTITY):  # noqa: ASYNC240 - like the rest of the start
             self._founded = True
-        elif self._founded:  # A new cluster would look healthy, without the commands of the old one.
+        elif self._founded:  # Refuse to found a new cluster, which would look healthy but lack the old commands.
             raise DirectoryEmpty(
                 f"{self._data_dir} was deleted or moved while the application ran",
-                next_step="put it back, or restore a backup into it with fencepost snapshot restore --hold",
+                next_step="put it back, or restore a backup into it with fencepost snapshot restore",
             )
         with suppress(DirectoryLocked):
             owners = {}
@@ -278,7 +280,7 @@ class SingleNode:
                 node._started.server.loop.campaign()
 
     def _check_claims(self, states: dict[str, SourceState], running: RunningNode) -> None:
-        """A lone voter begins every term itself, so a claim of a later term cannot come from its own log."""
+        """Refuse to start if a source was claimed in a later term. A lone voter must then have an outdated log."""
         raft, directory = running.server.loop.raft, running.server.directory
         own = Owner(directory.cluster_id, directory.incarnation, raft.current_term)
         for name, state in states.items() if len(raft.configuration.voters) == 1 else ():
@@ -286,7 +288,7 @@ class SingleNode:
 
 
 def _has_waiting_cluster(data_dir: Path) -> bool:
-    """A directory that is still being restored may become one."""
+    """Whether the directory's cluster awaits permission to act, or is being restored and so may come to."""
     if (data_dir / RESTORING).exists():
         return True
     return (data_dir / IDENTITY).exists() and read_identity(RealDisk(), data_dir).needs_permission

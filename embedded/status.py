@@ -20,7 +20,7 @@ BLOCKED_AFTER_NS = SECOND
 
 
 class StatusBoard(LoopObserver):
-    """Other threads cannot compute the status, because the loop changes the collections from which it follows."""
+    """Publishes the status for other threads, which cannot compute it while the loop changes its inputs."""
 
     def __init__(self, server: Server, watch: Watch) -> None:
         self._server, self._watch, self._loop = server, watch, server.loop
@@ -28,7 +28,7 @@ class StatusBoard(LoopObserver):
         self._tick()
 
     def read(self) -> NodeStatus:
-        """Any thread may call this, and never waits for the loop."""
+        """Return the status. Any thread may call this, and never waits for the loop."""
         try:
             is_on_loop = asyncio.get_running_loop() is self._loop.event_loop
         except RuntimeError:
@@ -58,8 +58,9 @@ class StatusBoard(LoopObserver):
             machine_version=machine.version,
             version_held_back_by=machine.held_back_by,
             version_needs_cluster_upgrade=machine.needs_cluster_upgrade,
-            stalled=loop.applier.stalled,
+            stalled=server.staging.stalled_with_error() if server.staging else loop.applier.stalled,
             failure=self._failure(),
+            held=server.directory.identity.is_held,
         )
 
     def _failure(self) -> str:
@@ -111,6 +112,7 @@ class StatusBoard(LoopObserver):
             applier.last_applied >= raft.term_start_index,
             applier.stalled,
             staging and staging.version,
+            self._server.directory.identity.released,
         )
         if announced != self._announced:
             self._announced = announced

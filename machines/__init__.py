@@ -1,0 +1,1 @@
+"""Runs an application's state machine on each node, and compares the replicas."""

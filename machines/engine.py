@@ -12,7 +12,7 @@ from .protocols import ApplyContext
 
 
 class NotRewritten(Exception):
-    """The machine goes on with its file as it was."""
+    """The file could not be rewritten, so the machine goes on with the old one."""
 
 
 class FileFacts(NamedTuple):
@@ -24,7 +24,7 @@ class FileFacts(NamedTuple):
 class Engine(ABC):
     """A machine that runs the application's functions on its own database, and undoes a proposal that raises.
 
-    The names are private, because the class that has them is public.
+    The names are private, so that they do not become public names of ``SqliteMachine``.
     """
 
     _annotated_apply: Callable[..., Any]

@@ -26,7 +26,7 @@ class IdWindow:
         """A proposal whose deadline is not after this time of the event loop need not call :meth:`note_timeout`."""
 
     def note_timeout(self, timeout_s: float) -> None:
-        """A proposal with an id begins. Its timeout counts until it has passed."""
+        """Note the timeout of a new proposal with an id. :meth:`shortfall` considers it until it has passed."""
         self._timeout_s = min(timeout_s, TIMEOUT_MAX_S)
         self.noted_until = self._loop.event_loop.time() + self._timeout_s + _NOTE_EVERY_S
 
@@ -34,11 +34,11 @@ class IdWindow:
         """The age of the newest forgotten id that would be applied again. None if this node knows of no such id."""
         if self._staging is None or not (applied_ns := self._staging.applier.ids.unguarded_ns):
             return None
-        # A follower's clock can be behind the times in its log.
+        # Take the later time, because a follower's clock can be behind the times in its log.
         return (max(self._loop.latest_time_ns(), self._loop.raft.log.last_time_ns) - applied_ns) / SECOND
 
     def shortfall(self) -> str:
-        """Empty unless the window is shorter than the timeout of a recent proposal."""
+        """A warning if ids are forgotten sooner than a recent proposal times out, and otherwise empty."""
         window_s = self.seconds()
         if window_s is None or window_s >= self._timeout_s or self._loop.event_loop.time() >= self.noted_until:
             return ""

@@ -16,7 +16,7 @@ def codecs_of(machine: Any) -> tuple[Codec[Any], Codec[Any]]:
 
     Raises :class:`ConfigurationError` if the annotations cannot be resolved, rather than decode commands as dicts.
     """
-    # A machine that only passes commands on to a function of the application names that function.
+    # A machine that only passes commands on to an application's function takes that function's annotations.
     given = getattr(machine, "_annotated_apply", None)
     apply = given or type(machine).apply
     try:

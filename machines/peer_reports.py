@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Generic, TypeVar
 
 from ..raft.node.loop import RaftLoop
-from ..server.ports import PeerNetwork
+from ..transport.peers.interface import PeerNetwork
 
 T = TypeVar("T")
 

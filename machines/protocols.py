@@ -42,12 +42,12 @@ class ApplyContext(msgspec.Struct, frozen=True, dict=True):
         return enqueued
 
     def _default_id(self, number: int) -> str:
-        """An ending gives its commands the same ids each time that it is repeated."""
+        """The id of a command that was given none. An ending sets ``origin``, so its repeats give the same ids."""
         origin = self.__dict__.get("origin")
         return f"{origin}-{number}" if origin else default_id(self.index, self.time_ns, number)
 
     def _continuing(self, earlier: Sequence[Enqueued]) -> ApplyContext:
-        """One entry can run several migrations, whose commands are numbered together."""
+        """Continue after the commands of this entry's earlier migrations, so that all are numbered together."""
         self.__dict__["enqueued"] = list(earlier)
         return self
 
@@ -189,7 +189,7 @@ def takes_context(machine: Any) -> bool:
         return False
     if not (_accepts(outer, 2) and _accepts(outer, 3)):
         return _accepts(outer, 2)
-    # A decorator may change the arguments, so the number of parameters of the function that it wraps proves nothing.
+    # A decorator may change the arguments, so decide by the first annotation and not by counting parameters.
     try:
         return get_type_hints(machine.apply).get(next(iter(inner.parameters), "")) is ApplyContext
     except Exception:  # With codecs of its own, a machine needs no annotations that can be resolved.

@@ -8,8 +8,9 @@ from types import MappingProxyType
 from typing import Any, NamedTuple, cast
 
 from ..base.errors import ConfigurationError, ResourceUnavailable
+from ..base.shapes import Shape
 from ..base.token import FencingToken
-from .resource import Attempt, Found, Guarantee, Resource
+from .resource import Attempt, Guarantee, QueryStatus, Resource
 from .sighting import Sighting
 from .status import Exposure
 
@@ -48,7 +49,7 @@ class Capabilities:
     guarantee_reason: Any = ""
     """Why ``open`` or ``claim`` has weakened the guarantee. It may be a property."""
     retry_horizon_ns = 0
-    """How long to retry if no attempt limit is set; 0 if only the default limit applies."""
+    """How long to retry if no attempt limit is set; 0 for the default of 23 hours."""
     missing_effects: frozenset[str] = frozenset()
     """The effects that the target cannot execute yet, for the status. Readable from any thread."""
     unusable_effects: Mapping[str, str] = MappingProxyType({})
@@ -66,6 +67,8 @@ class Capabilities:
     """Cancels the work of a deposed leader."""
     _has_own_thread = False
     """Whether its methods only wait for a thread of its own. Any loop may then call them, and none is held up."""
+    _has_workers = False
+    """Whether its handlers run in other processes, so that they may change while this node leads."""
     _has_ledger = False
     """Whether :meth:`_look_up_successes` can tell which effects the target has lost. A claim may change it."""
     _address = ""
@@ -80,6 +83,10 @@ class Capabilities:
     def _required_fields(self, effect: str) -> Iterable[str]:
         """The dotted names without which no payload fits this effect, as far as they are known. For any thread."""
         return ()
+
+    def _shapes(self, effect: str) -> list[Shape]:
+        """The fields that the effect's handler takes. Empty if it takes any, or that is unknown. For any thread."""
+        return []
 
     async def _try_binding(self, effect: str, attempts: Sequence[Attempt]) -> Binding:
         """Convert the attempts' values as ``execute`` would, and apply nothing.
@@ -107,12 +114,12 @@ class Capabilities:
         """
         return ""
 
-    async def _look_up_successes(self, successes: Sequence[Success], server: str = "") -> list[Found]:
+    async def _look_up_successes(self, successes: Sequence[Success], server: str = "") -> list[QueryStatus]:
         """For each success, whether the ledger still has it. NOT_APPLIED proves that its effect is lost. Read-only.
 
         Raises :class:`ResourceUnavailable` if ``server`` is given, and another one answers.
         """
-        return [Found.UNKNOWN] * len(successes)
+        return [QueryStatus.UNKNOWN] * len(successes)
 
     async def _reach(self) -> None:
         """Raise if the target cannot be reached, and write nothing.
@@ -123,9 +130,12 @@ class Capabilities:
     async def _sight(self, *, watch: bool) -> Sighting:
         """Which target it leads to, and with ``watch`` who uses that. Needs no ``open``, and writes nothing.
 
-        Only a drill calls this, before anything else.
+        Only a drill or a held cluster calls this, before anything else.
         """
         return Sighting(address=self._address)
+
+    def _mark_as_drill(self) -> None:
+        """Keep its later connections from being taken for those of a living cluster."""
 
     def take_over(self, previous: Any) -> None:
         """After a reload, keep state of the adapter of the same class that this one replaces.
@@ -141,12 +151,10 @@ class _Undeclared:
         self._resource = resource
 
     def __getattr__(self, name: str) -> Any:
-        default = getattr(self._resource, _OLDER_NAMES.get(name, name), getattr(_DEFAULTS, name))
-        return getattr(self._resource, name, default)
+        return getattr(self._resource, name, getattr(_DEFAULTS, name))
 
 
 _DEFAULTS = Capabilities()
-_OLDER_NAMES = {"dedupes_by_position": "dedupes_by_place", "refusal_is_definite": "refusal_tells"}
 
 
 def capabilities(resource: Resource) -> Capabilities:

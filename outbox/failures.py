@@ -6,9 +6,10 @@ with them all of the handler's local variables.
 
 from __future__ import annotations
 
-import traceback
 from collections import OrderedDict
 from contextlib import suppress
+
+from ..base.redaction import trace_of
 
 TRACEBACKS_KEPT = 256
 TRACEBACK_LENGTH_MAX = 8192
@@ -21,9 +22,14 @@ def remember(operation_id: str, error: BaseException) -> None:
     """Replace the command's traceback with that of ``error``. Callable from any thread."""
     take(operation_id)
     with suppress(Exception):  # Formatting runs the user's code, which must not change the outcome of the call.
-        _tracebacks[operation_id] = "".join(traceback.format_exception(error)).rstrip()[-TRACEBACK_LENGTH_MAX:]
+        _tracebacks[operation_id] = trace_of(error)[-TRACEBACK_LENGTH_MAX:]
         if len(_tracebacks) > TRACEBACKS_KEPT:
             _tracebacks.popitem(last=False)
+
+
+def is_logged(attempt: int) -> bool:
+    """Whether to log this attempt's traceback. A day of retries would otherwise repeat it thousands of times."""
+    return attempt <= 10 or attempt % 100 == 0
 
 
 def take(operation_id: str) -> str:

@@ -8,6 +8,7 @@ from typing import Any, Literal, NamedTuple, Protocol
 from ..base.errors import FencepostError
 from ..base.values import json_or_text
 from .state.command_state import CommandState
+from .status import Cause
 
 
 class Wait(IntEnum):
@@ -98,6 +99,20 @@ class Connection(Protocol):
     def reply(self, request_id: int, body: Any) -> None: ...
 
     def reply_error(self, request_id: int, error: FencepostError) -> None: ...
+
+
+Key = tuple[Connection, int, int]
+"""A request's connection, id and :class:`Wait`."""
+
+
+class WritePolicy(Protocol):
+    """What decides, beside the backlog's limits, whether a write may go into the log."""
+
+    def halt(self) -> Cause | None:
+        """Why this log may be given up for another one, which would lose the writes that it acknowledges now."""
+
+    def may_halt(self) -> bool:
+        """Whether that is not known yet. Clients then try again, as they do during an election."""
 
 
 class RequestHandler(Protocol):

@@ -6,7 +6,7 @@ import math
 from collections.abc import Iterable, Mapping, Sequence
 from concurrent.futures import Future
 from enum import IntEnum, StrEnum
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, Self, TypeGuard, runtime_checkable
+from typing import Any, NamedTuple, Protocol, Self, TypeGuard, runtime_checkable
 
 from ..base.metadata import NO_METADATA, CarriesMetadata
 from ..base.token import FencingToken
@@ -153,7 +153,7 @@ class Overrun(AttemptOutcome):
         return overrun
 
 
-class Found(StrEnum):
+class QueryStatus(StrEnum):
     """Whether a command was applied, according to its resource."""
 
     APPLIED = "applied"
@@ -161,26 +161,24 @@ class Found(StrEnum):
     UNKNOWN = "unknown"
 
 
-class Answered(NamedTuple):
+class QueryResult(NamedTuple):
     """What a resource's ``query`` found out about a command."""
 
-    found: Found
+    found: QueryStatus
     result: bytes = b""
     """The original result, if applied and known."""
 
 
-QUERY_FAILED = Answered(Found.UNKNOWN)
+QUERY_FAILED = QueryResult(QueryStatus.UNKNOWN)
 """The answer for a query that has failed. The leader recognises this very object, and asks again later."""
 
-ID_TAKEN = Answered(Found.NOT_APPLIED)
+ID_TAKEN = QueryResult(QueryStatus.NOT_APPLIED)
 """A ledger's answer if it has another command under the id. The leader checks for this object by identity."""
 
 WORKER_LOST = "no answer from a worker"
 """Part of the error of an attempt whose worker may have died. Later leaders find it in the history."""
-
-
-QueryResult = Answered
-QueryStatus = Found
+WORKER_SLOW = ("timed out after", "HTTP 504")
+"""One of these is part of such an error if the leader or a load balancer has merely stopped waiting."""
 
 
 class Fence(NamedTuple):
@@ -216,11 +214,11 @@ class Resource(Protocol):
     ``take_over(previous)``: after a reload, keeps state of the adapter of the same class that this one replaces, which
     has no call running and is closed next.
 
-    Three flags are optional too, and false by default. ``dedupes_by_position`` (or ``dedupes_by_place``): it drops old
-    records and then recognises old commands only by log position. A redriven command gets a new position, so its
-    earlier outcome must be known first. ``refusal_is_definite`` (or ``refusal_tells``): it deduplicates before
-    refusing, so that a refusal proves that no earlier attempt was applied. ``one_per_lane``: it executes the attempts
-    of a batch side by side, so it must get no two of one lane.
+    Three flags are optional too, and false by default. ``dedupes_by_position``: it drops old records and then
+    recognises old commands only by log position. A redriven command gets a new position, so its earlier outcome must be
+    known first. ``refusal_is_definite``: it deduplicates before refusing, so that a refusal proves that no earlier
+    attempt was applied. ``one_per_lane``: it executes the attempts of a batch side by side, so it must get no two of
+    one lane.
     """
 
     name: str
@@ -257,12 +255,6 @@ class Resource(Protocol):
     async def close(self) -> None:
         """Release connections and threads. Called when the node stops, even if ``open`` never was."""
 
-    # Subclasses inherit the two members below at run time. They are hidden from type checkers, which would otherwise
-    # require every resource to define them.
-    if not TYPE_CHECKING:
-        dedupes_by_place = property(lambda self: False, doc="The older name of ``dedupes_by_position``.")
-        refusal_tells = property(lambda self: False, doc="The older name of ``refusal_is_definite``.")
-
 
 @runtime_checkable
 class QueryableResource(Resource, Protocol):
@@ -276,7 +268,7 @@ class QueryableResource(Resource, Protocol):
         abandoned because of that answer.
         """
 
-    async def query(self, attempt: Attempt) -> Answered:
+    async def query(self, attempt: Attempt) -> QueryResult:
         """Whether any attempt up to ``attempt`` was applied; UNKNOWN if that cannot be determined. Read-only.
 
         Raises :class:`FenceError` if this process has lost the fence, or :class:`ResourceUnavailable`.

@@ -174,7 +174,10 @@ class BacklogStatus(Struct, kw_only=True):
 
 
 class ResourceActivation(NamedTuple):
-    """The part of a :class:`ResourceStatus` that decides a node's readiness. It is much cheaper to compute."""
+    """The part of a :class:`ResourceStatus` that decides a node's readiness. It is much cheaper to compute.
+
+    Its error is redacted, because anybody may read the probes.
+    """
 
     activation: str
     reloading: bool

@@ -1,0 +1,1 @@
+"""One running node: its assembly, its settings and its ports."""

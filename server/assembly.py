@@ -12,6 +12,7 @@ from importlib import metadata
 import msgspec
 
 from ..api.access.gate import Gate
+from ..api.frames import Frames
 from ..api.handlers.backup import BackupCalls
 from ..api.handlers.binding import BindingCalls
 from ..api.handlers.cancel_finisher import CancelFinisher
@@ -31,9 +32,9 @@ from ..api.handlers.records import RecordCalls
 from ..api.handlers.scopes import ScopeCalls
 from ..api.handlers.transfer import TransferCalls
 from ..api.router import CallRouter
+from ..api.service import NodeService
 from ..api.status import Check, Disk, Peer, RetentionWanted, Timing
 from ..base.errors import NotLeader
-from ..base.levels import SCOPES_LEVEL
 from ..base.logs import get_logger
 from ..base.principal import OPERATE, SUBMIT
 from ..base.token import FIRST_INCARNATION
@@ -44,6 +45,7 @@ from ..machines.hosts.interface import Site
 from ..machines.hosts.missing import ProposalGuard
 from ..machines.id_window import IdWindow
 from ..machines.proposal_calls import ProposalCalls
+from ..machines.proposals import ProposalService
 from ..machines.replays.watch import ReplayWatch
 from ..machines.shared_log import staging_of
 from ..machines.verdicts.operator import MachineCalls
@@ -53,6 +55,7 @@ from ..outbox.dispatch.coordinator import EffectsCoordinator
 from ..outbox.dispatch.definition import Definition
 from ..outbox.health.facts import NodeFacts
 from ..outbox.resource import Resource
+from ..outbox.service.admission import Admission
 from ..outbox.service.change_feed import ChangeFeed
 from ..outbox.service.command_counts import CommandCounts
 from ..outbox.service.command_log import CommandLog
@@ -61,7 +64,7 @@ from ..outbox.service.purging import DiskPurger
 from ..outbox.service.snapshot_pacing import SnapshotPacer
 from ..outbox.service.submissions import ClientService
 from ..outbox.state.on_end import MACHINE
-from ..outbox.status import Cause, ResourceActivation, ResourceStatus
+from ..outbox.status import Cause, ResourceActivation
 from ..raft.core.configuration import Configuration
 from ..raft.core.entry import EntryKind
 from ..raft.core.level import KnownLevels
@@ -106,19 +109,21 @@ _LOG = get_logger("fencepost")
 
 VERSION = metadata.version("fencepost")
 RECORD_S = 1.0
-"""How long a planned stop waits at least for the outcome of a plain handler to commit, once that has returned."""
+"""After a plain handler has returned, a planned stop waits at least this long for its outcome to commit."""
 HAND_OVER_TIMEOUT_S = 1.5
-"""How long a planned stop then waits for a new leader. If none takes over, a normal election follows."""
+"""How long a planned stop waits for a new leader. If none takes over, a normal election follows."""
 
 
 class WiredNode:
     """A node recovered from its data directory and wired, but not started. Raises the storage errors of recovery."""
 
     replays: ReplayWatch | None = None
-    """Only a ``Server`` with the application's machine has one."""
+    """This is None unless a ``Server`` runs the application's state machine."""
     raft: Raft
     levels: FeatureLevels
-    service: ClientService
+    service: NodeService
+    submissions: ClientService
+    proposals: ProposalService
     priorities: PriorityWatch
 
     def __init__(self, ports: Ports, settings: Settings, loaded: Loaded | None = None) -> None:
@@ -135,7 +140,7 @@ class WiredNode:
         loop = self.loop = RaftLoop(
             raft=self.raft, log_store=self.writer, applier=self.applier, clock=self.clock, loop=ports.event_loop
         )
-        self.history = HistoryKeeper(directory, loop, self._disconnect)
+        self.history = HistoryKeeper(directory, loop, self._disconnect, self._links)
         # Processes that run on copies of one data directory have the same boot count. This random id tells them apart.
         process = directory.entropy(4).hex()
         known_levels = KnownLevels(directory.level)
@@ -172,10 +177,11 @@ class WiredNode:
             node_loop=loop,
             machine=self.machine,
             pauses=lambda: self.applier.cluster.pauses,
-            outcomes_awaited=lambda: self.service.is_outcome_awaited() or ports.program_waits(),
+            outcomes_awaited=lambda: (
+                self.submissions.is_outcome_awaited() or self.proposals.is_outcome_awaited() or ports.program_waits()
+            ),
             retention=settings.retention,
             foreign_on_end=settings.foreign_on_end,
-            require_level=lambda feature, level: self.levels.require(feature, level),
             runtime=self.runtime,
             clock=self.clock,
             randomness=ports.randomness,
@@ -185,7 +191,7 @@ class WiredNode:
         self.effects.redefine(definitions)
         self.effects.replacements.advance(None)  # No call is running yet, so this adds every resource.
         self.transport = loop.transport = ports.transport(self.identity, loop)
-        # After a restore or a forced recovery, the peers in the file may be the members of the earlier incarnation.
+        # A restored node does not count as founded alone, because its file may list the earlier incarnation's members.
         is_first = directory.incarnation == FIRST_INCARNATION or is_imported(directory.identity.origin)
         alone = is_first and directory.voters == (directory.node_id,)
         self.peers = PeerAddresses(
@@ -218,7 +224,6 @@ class WiredNode:
             loop,
             known_levels,
             initial_level=settings.initial_level,
-            created=directory.boot == 1,
             record=directory.record_level,
             founder=lambda: founder_name(directory.node_id, directory.instance_id, self.clock.time_ns()),
             founded=self.history.founded,
@@ -228,19 +233,19 @@ class WiredNode:
         )
         self.leases = LeaseKeeper(loop, self.lease_machine, directory.incarnation)
         loop.observe(self.leases)
-        self._writes = Writes(admits=self._admits, applier=ports.proposals, sources=lambda: self.sources)
         address, has_machine = self.transport.client_address, self.identity.has_machine
         self.handover = TransferCalls(loop, self.effects, address, lambda: self.priorities.successor())
         self._guard = ProposalGuard(self.raft, self.handover, has_machine, self.transport.identities.has_machine)
         site = Site(loop, directory, self.snapshot_store, ports.runner)
         verdicts = self.verdicts = (
-            Verdicts(site, staging, self.transport, self.levels, self.handover, ports.randomness) if staging else None
+            Verdicts(site, staging, self.transport, self.handover, ports.randomness) if staging else None
         )
         self.service = self._service(ports)
         # A raw proposal could truncate a ``Log``, so it needs the role ``operate``. The role ``submit`` can only use
         # the log's own methods.
         right = OPERATE if ports.records else SUBMIT
         self.gate = Gate(loop, self.service, self.router, self.lease_machine, right, ports.access_changed)
+        loop.observe(self.history)
         loop.observe(self.levels)
         loop.observe(self.hold)
         loop.observe(instances)
@@ -250,7 +255,8 @@ class WiredNode:
         loop.observe(AddressRecorder(loop, self.transport.sightings))
         log = CommandLog(loop, settings.log_commands)
         # The order matters: clients are answered before effects start, so clients can send more while the effects run.
-        for observer in (self.peers, self.service, self.effects, self.divergence, self.measures, self.events, log):
+        answering = self.submissions, self.service.frames
+        for observer in (self.peers, *answering, self.effects, self.divergence, self.measures, self.events, log):
             loop.observe(observer)
         sources = {name: guarded(self.drill, name, each) for name, each in ports.sources.items()}
         self.sources: SourceCoordinator = SourceCoordinator(
@@ -282,7 +288,7 @@ class WiredNode:
             history=self.history.status,
             strangers=self.peers.strangers,
             cluster_id=directory.cluster_id,
-            admission=self.service.admission,
+            admission=self.submissions.admission,
             nodes=nodes,
             verdicts=verdicts,
             stall_after_ns=settings.stall_after_ns,
@@ -291,17 +297,17 @@ class WiredNode:
         loop.observe(self.health.progress)
         loop.observe(self.health)
         self.command_counts = CommandCounts()
-        listeners = (self.service, self.effects, self.command_counts, self.health.progress, log)
+        listeners = (self.submissions, self.effects, self.command_counts, self.health.progress, log)
         self.changes = ChangeFeed(*(each.commands_changed for each in listeners))
         loop.observe(self.changes)
         if verdicts is not None:
             verdicts.start(older.cluster_entries if older else (), self.machine.take)
-        if self._writes.applier and isinstance(target := self.resources.get(MACHINE), MachineResource):
-            calls = self._admits, self.levels.require, self.effects.delivered
+        if ports.proposals and isinstance(target := self.resources.get(MACHINE), MachineResource):
+            calls = self._admits, self.effects.delivered
             append = (
                 verdicts.sequencer.propose_internal if verdicts else partial(loop.propose_internal, EntryKind.EMBEDDED)
             )
-            target.deliveries = Deliveries(loop, append, self.machine, self._writes.applier, *calls)
+            target.deliveries = Deliveries(loop, append, self.machine, ports.proposals, *calls)
 
     def _own_facts(self) -> NodeFacts:
         facts = self._queries.own_facts()
@@ -315,7 +321,7 @@ class WiredNode:
         return facts
 
     def _gives_way(self, outvoted: Mismatch) -> bool:
-        """A restart rebuilds every other state, but not the files of a machine on disk."""
+        """Start the repair of an outvoted machine on disk, which no restart would rebuild. False for others."""
         if not (self.verdicts and self.staging and self.staging.keeps_files and outvoted.kind == EntryKind.EMBEDDED):
             return False
         difference = f"its digest after entry {outvoted.index} is not that of {', '.join(outvoted.holders)}"
@@ -364,9 +370,10 @@ class WiredNode:
             excluded=bool(directory.identity.excluded),
             may_found=may_found(directory.identity.origin),
             first_entry_data=lambda: self.levels.first_entry_data(),
+            floor_entry_data=lambda: self.levels.floor_entry_data(),
         )
 
-    def _service(self, ports: Ports) -> ClientService:
+    def _service(self, ports: Ports) -> NodeService:
         loop, effects, options = self.loop, self.effects, self.settings.options
         address = self.transport.client_address
         identity = {
@@ -391,16 +398,16 @@ class WiredNode:
             history=self.history.status,
             state_machine=self.identity.has_machine,
             machine_version=lambda: self.verdicts.gate.status() if self.verdicts else None,
+            stalled=lambda: self.staging.stalled_with_error() if self.staging else loop.applier.stalled,
             stuck_queries=lambda: self.staging.host.stuck_queries if self.staging else [],
             short_retention=self.id_window.shortfall,
             links=self._links,
             resources=effects.status,
-            readiness=self.readiness,
+            readiness=lambda: self.readiness(effects.activations()),
             sources=lambda: self.sources.status(),
             findings=lambda: self.health.findings(),
             priorities=lambda: self.priorities.status(),
             now_ns=effects.shown_time_ns,
-            lacks_effect=effects.lacks_effect,
             waiting_reason=effects.waiting_reason,
             explanation=effects.explanation,
             earliest_try_ns=effects.earliest_try_ns,
@@ -418,7 +425,7 @@ class WiredNode:
         )
         rows = RowCalls(lambda: self.sources, lambda: require_leader(loop, address))
         self._records = CounterpartStore(self.directory, loop, self.machine, effects, self.levels, self.lease_machine)
-        quorum = Quorum(self.leases, address, lambda: self.levels.require("a scope", SCOPES_LEVEL))
+        quorum = Quorum(self.leases, address)
         machine_versions = self.transport.identities.machine_versions
         records = RecordCalls(loop, ports.records, address)
         loop.observe(records)
@@ -433,7 +440,10 @@ class WiredNode:
             *(queries, self.levels, self.handover, self.export, ports.machine),
             *ports.handlers,
             *(single, many),
-            CheckCalls(loop, self.machine, lambda: self.service, self.identity.incarnation, self.levels.require),
+            CheckCalls(
+                *(loop, self.machine, lambda: self.submissions, self.identity.incarnation),
+                resources=lambda: effects.resources,
+            ),
             rows,
             records,
             BindingCalls(effects, rows.require_leader),
@@ -456,7 +466,6 @@ class WiredNode:
             MachineCalls(
                 loop,
                 self.verdicts,
-                self.levels,
                 address,
                 self.identity.cluster_id,
                 machine_versions,
@@ -465,23 +474,36 @@ class WiredNode:
         )
         reads = LocalReads(loop, address)
         self.router = CallRouter(reads, handlers, WorkQueue(loop), self._halt, self._hold)
-        return ClientService(
+        return self._write_service(ports, reads)
+
+    def _write_service(self, ports: Ports, reads: LocalReads) -> NodeService:
+        loop, applier = self.loop, ports.proposals
+        frames, policy = Frames(loop, self.transport.client_address), Writes(loop, lambda: self.sources)
+        admission = Admission(
+            self.machine, self.effects.limits, lambda effect: applier.feeds.get(effect, {}) if applier else {}
+        )
+        self.submissions = ClientService(
             loop=loop,
             machine=self.machine,
             incarnation=self.identity.incarnation,
-            leader_address=address,
-            require_level=self.levels.require,
-            limits=effects.limits,
-            policy=self._writes,
-            append_proposals=self.verdicts.sequencer.propose
-            if self.verdicts
-            else partial(loop.propose, EntryKind.EMBEDDED),
+            frames=frames,
+            admission=admission,
+            policy=policy,
             reads=reads,
-            call=self.router.call,
         )
+        self.proposals = ProposalService(
+            loop=loop,
+            frames=frames,
+            policy=policy,
+            applier=applier,
+            admits=self._admits,
+            append=self.verdicts.sequencer.propose if self.verdicts else partial(loop.propose, EntryKind.EMBEDDED),
+            admission=admission,
+        )
+        return NodeService(frames, self.submissions, self.proposals, self.router, reads)
 
     def _halt(self) -> Cause | None:
-        """A follower may not know yet that a halt has ended, so it leaves the answer to the leader."""
+        """Why the cluster is halted. None on a follower, which may not have learned yet that the halt has ended."""
         if self.sources.may_halt():
             raise NotLeader("this node was elected, but has yet to compare its log with the sources")
         return self.sources.halt() if self.loop.raft.leader == self.loop.raft.node_id else None
@@ -496,7 +518,7 @@ class WiredNode:
 
     def _addresses(self) -> dict[str, str]:
         """Each member's peer address: the address at which it is connected, or else its recorded address."""
-        # Only a peer's connection shows where this node is reached. Without one, the record may be from another
+        # Without a connected peer, prefer the configured address for this node. The recorded one may be that of another
         # machine, on which a backup was made.
         alone = self.identity.peer_address and not any(link.connected for link in self.transport.links().values())
         return {
@@ -513,11 +535,8 @@ class WiredNode:
             for peer, link in self.transport.links().items()
         }
 
-    def readiness(self, resources: Mapping[str, ResourceStatus | ResourceActivation]) -> dict[str, Check]:
-        """The readiness checks.
-
-        ``resources`` is the result of ``effects.status()``, which most callers already have, or of ``activations()``.
-        """
+    def readiness(self, resources: Mapping[str, ResourceActivation]) -> dict[str, Check]:
+        """The readiness checks. ``resources`` is the result of ``effects.activations()``."""
         draining, low = self.service.draining, self.log_store.status().low
         keeps_pace, shortage = self.gate.is_current(), self.directory.shortage.advice()
         checks = readiness(
@@ -542,14 +561,14 @@ class WiredNode:
         return Disk(log.free_bytes, log.low or bool(shortage), log.reserve_held, *counts, sync_ms, times.slow, shortage)
 
     def _waits_for_handler(self) -> bool:
-        """Whether a handler would keep the process alive after the node, which could then not record its result."""
+        """Whether a handler is running on a thread. The process waits for it anyway, so the node stays to record it."""
         return self.settings.waits_for_threads and any(
             isinstance(each, Capabilities) and each._runs_on_thread() for each in self.resources.values()
         )
 
     async def drain(self) -> None:
         """Begin a planned stop: refuse new work, finish running effects, hand over leadership. Each step is bounded."""
-        # A plain handler may take long. The node accepts commands meanwhile, so that clients do not time out.
+        # A plain handler may take long, so keep accepting commands while one runs, or clients would time out.
         if not (was_running := self._waits_for_handler()):
             self.service.stop_admitting()
         wait_s = timeout_s = self.settings.drain_timeout_ns / 1e9

@@ -9,11 +9,12 @@ from typing import Any
 
 from ..base.errors import FencepostError, TransportError
 from ..base.logs import get_logger
+from ..base.redaction import redacted
 from ..base.values import encodable
 
 CLOSE_TIMEOUT_S = 2.0
 CAUSE_LENGTH_MAX = 1000
-"""How much a stopped node's ports tell of its failure, and of the remedy. Both must fit into a handshake."""
+"""A stopped node's ports cut its failure and the remedy to this length each, so that both fit in a handshake."""
 
 Step = Callable[[], Coroutine[Any, Any, None]]
 
@@ -46,7 +47,7 @@ class Closing:
             if self._draining is not None:
                 self._draining.cancel()
             await asyncio.wait([self._task])
-            if self._task.cancelled():  # The program has cancelled all tasks of the loop.
+            if self._task.cancelled():  # The program has cancelled all tasks, even the closing one, so close again.
                 await self.run(drain=False)
             raise
 
@@ -88,7 +89,7 @@ def stopped_error(node_id: str, failure: BaseException | None) -> TransportError
     if failure is None:
         return TransportError(f"{node_id} has stopped", next_step="try another node")
     error = as_error(failure)
-    cause = error.message.removeprefix("the node has failed: ") + (f" ({error.code})" if error is failure else "")
+    cause = redacted(error).removeprefix("the node has failed: ") + (f" ({error.code})" if error is failure else "")
     remedy = error.next_step or "remove the cause, then start its program again"
     told = "; ".join(encodable(each, CAUSE_LENGTH_MAX) for each in (cause, remedy))
     return TransportError(f"{node_id} has stopped: {told}", next_step="try another node")

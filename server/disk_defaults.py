@@ -1,6 +1,6 @@
 """A node with a machine on disk keeps a shorter log by default.
 
-Its snapshots are cheap, because they only sync the machine. So the log decides its memory and its time to start.
+Its snapshots only sync the machine, so it can take them often. A shorter log saves memory and time at the start.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ S = TypeVar("S", StorageConfiguration, SnapshotsConfiguration)
 
 
 def with_short_log(configuration: NodeConfiguration) -> NodeConfiguration:
-    """Change the settings that have their default values. The retained entries stay: they spare a follower a copy."""
+    """Change the settings that have their defaults. Retained entries stay, so a lagging follower needs no full copy."""
     return replace(
         configuration,
         storage=_defaulting(configuration.storage, segment_bytes=8 << 20, window=10_000, window_payload_bytes=8 << 20),

@@ -1,7 +1,7 @@
 """Finds out whether a follower can forward writes to its leader, before a write has to.
 
-Usually the state of Raft's own connection to the leader answers this, since forwarding uses the same address. If the
-leader runs 0.7.0 or older, or this node does not dial it, the address is tried every few seconds instead.
+Usually the state of Raft's own connection to the leader answers this, since forwarding uses the same address. If
+this node does not dial it, the address is tried every few seconds instead.
 """
 
 from __future__ import annotations
@@ -29,11 +29,10 @@ _LOG = get_logger("fencepost")
 class _Way(NamedTuple):
     leader: str
     address: str
-    is_peer_port: bool
 
 
 class ForwardingWatch:
-    """``client`` makes a client that acts as this node."""
+    """Reports a follower that cannot reach its leader. ``client`` makes a client that acts as this node."""
 
     def __init__(self, raft: Raft, transport: PeerTransport, client: Callable[[], Client]) -> None:
         self._raft = raft
@@ -51,11 +50,8 @@ class ForwardingWatch:
             await asyncio.wait([self._task])
 
     def readiness(self) -> dict[str, Check]:
-        """A failed check if this follower cannot reach the leader's peer port.
-
-        If the leader runs 0.7.0 or older, the follower stays ready, so that a rolling upgrade can go on to that leader.
-        """
-        if (way := self._way()) is None or not way.is_peer_port:
+        """A failed check if this follower cannot reach the leader's peer port."""
+        if (way := self._way()) is None:
             return {}
         link = self._transport.links().get(way.leader)
         why = self._why_not(way) if link is None else "" if link.connected else link.last_error
@@ -63,13 +59,11 @@ class ForwardingWatch:
         return {"leader": Check(False, detail)} if why else {}
 
     def problems(self) -> list[str]:
-        """Why forwarding fails. This is reported as a configuration problem, so that an older leader shows it too."""
+        """Why forwarding fails. It is reported as a configuration problem."""
         if (way := self._way()) is None or not (why := self._why_not(way)):
             return []
         what = f"{self._raft.node_id} cannot forward writes to the leader {way.leader} at {way.address} ({why})"
-        if way.is_peer_port:
-            return [f"{what}; open that port to the other nodes, or set node.advertise on {way.leader}"]
-        return [f"{what}; the release of {way.leader} takes them only on its client port, so upgrade {way.leader}"]
+        return [f"{what}; open that port to the other nodes, or set node.advertise on {way.leader}"]
 
     def _why_not(self, way: _Way) -> str:
         failed, why = self._failure or (None, "")
@@ -80,9 +74,7 @@ class ForwardingWatch:
         leader = self._raft.leader
         if leader in ("", self._raft.node_id):
             return None
-        if address := self._transport.forwarding_address(leader):
-            return _Way(leader, address, True)
-        return _Way(leader, address, False) if (address := self._transport.client_address(leader)) else None
+        return _Way(leader, address) if (address := self._transport.forwarding_address(leader)) else None
 
     async def _watch(self) -> None:
         suspect: _Way | None = None
@@ -91,7 +83,7 @@ class ForwardingWatch:
         while True:
             await asyncio.sleep(LOOK_S)
             way, looks = self._way(), looks + 1
-            if way is None or (way.is_peer_port and way.leader in self._transport.links()):
+            if way is None or way.leader in self._transport.links():
                 self._failure = suspect = None
             elif way != works or looks >= LOOKS_AFTER_SUCCESS:
                 why, looks = await self._try(way), 0

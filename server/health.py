@@ -7,7 +7,6 @@ from collections.abc import Callable, Iterable
 from msgspec.structs import astuple
 
 from ..api.status import HistoryStatus
-from ..base.levels import ENQUEUED_LEVEL
 from ..base.logs import get_logger
 from ..base.units import SECOND
 from ..machines.verdicts.wiring import Verdicts
@@ -18,7 +17,6 @@ from ..outbox.dispatch.resource_session import ASSESS_NS
 from ..outbox.health.facts import Facts, ResourceFacts, SourceFacts
 from ..outbox.health.findings import assess, without_echoes
 from ..outbox.service.admission import Admission
-from ..outbox.state.backlog import Unplaced
 from ..outbox.state.command_state import CommandState
 from ..outbox.state.follow_ups import overtaken_by
 from ..outbox.state.machine import OutboxMachine
@@ -40,7 +38,7 @@ _LASTING = {
     ("cluster", "clock"),
     ("cluster", "held"),
 }
-"""These findings are unlikely to pass by themselves. An undefined effect often does, during a rolling release."""
+"""These findings are logged as errors, because they are unlikely to pass by themselves."""
 
 
 class HealthMonitor(LoopObserver):
@@ -102,7 +100,7 @@ class HealthMonitor(LoopObserver):
     def _facts(self) -> Facts:
         loop, effects, history = self._loop, self._effects, self._history()
         leads, now_ns = effects.token is not None, effects.now_ns()
-        # Until its log is applied, a new leader sees commands that ended long ago. That is no excuse for ever.
+        # A new leader still sees commands that ended long ago, so measure waits once its log is applied or overdue.
         applied = leads and loop.applier.last_applied >= loop.term_start_index()
         measures = applied or (leads and loop.now() >= self._elected_at + self._stall_after_ns)
         waits = self.progress.longest_waits() if measures else {}
@@ -120,9 +118,6 @@ class HealthMonitor(LoopObserver):
             stall_after_ns=self._stall_after_ns,
             cluster_id=self._cluster_id,
             catching_up=leads and self.progress.searched_term != loop.raft.current_term,
-            enqueued_needs_upgrade=applied
-            and self._machine.level < ENQUEUED_LEVEL
-            and self._machine.unplaced != Unplaced(),
             queued_since_ns=queued.time_ns if queued and measures else None,
             overbooked=self._admission.overbooked() if leads else (),
             time_error_ns=loop.cluster_time.error_ns(),

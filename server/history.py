@@ -2,17 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 
-from ..api.status import Check, HistoryStatus
+from ..api.status import Check, HistoryStatus, Peer
 from ..base.errors import StorageError
+from ..base.logs import get_logger
 from ..base.token import FIRST_INCARNATION
+from ..base.units import SECOND
 from ..raft.core.events import HistoryChanged
 from ..raft.node.loop import RaftLoop
+from ..raft.node.observers import LoopObserver
 from ..storage.directory.formatting import RECOVERY_ORIGIN
 from ..storage.directory.identity import DataDirectory
 from ..transport.wire import founders
 from ..transport.wire.history import History
+
+_LOG = get_logger("fencepost.node")
+FOUNDING_QUIET_NS = 3 * SECOND
+"""The nodes of a new cluster never start at quite the same time, so a short wait for one is not logged."""
 
 
 def refuse_second_cluster(directory: DataDirectory) -> None:
@@ -22,17 +29,26 @@ def refuse_second_cluster(directory: DataDirectory) -> None:
 
 
 def may_found(origin: str) -> bool:
-    """An empty founder that has met a restored node waits for its log. Two of them could elect each other."""
-    return not origin or origin.startswith(founders.FOUNDING)
+    """Whether the node may found a cluster. One with an origin must wait for the log, or two could elect each other."""
+    return not origin
 
 
-class HistoryKeeper:
-    """Stores the node's origin, and takes an excluded node out of the cluster.
+class HistoryKeeper(LoopObserver):
+    """Stores the node's origin, takes an excluded node out of the cluster, and says whom a founding waits for.
 
-    ``disconnect(reason)`` closes all connections to peers.
+    ``disconnect(reason)`` closes all connections to peers, and ``links`` returns their state.
     """
 
-    def __init__(self, directory: DataDirectory, loop: RaftLoop, disconnect: Callable[[str], None]) -> None:
+    def __init__(
+        self,
+        directory: DataDirectory,
+        loop: RaftLoop,
+        disconnect: Callable[[str], None],
+        links: Callable[[], Mapping[str, Peer]],
+    ) -> None:
+        self._links = links
+        self._quiet_until = loop.now() + FOUNDING_QUIET_NS
+        self._logged: list[str] = []
         self._directory = directory
         self._loop = loop
         self._disconnect = disconnect
@@ -44,18 +60,18 @@ class HistoryKeeper:
             first_founder=directory.incarnation == FIRST_INCARNATION and bool(directory.voters),
             configuration=lambda: loop.raft.configuration,
             has_log=lambda: loop.raft.log.last_index > 0,
+            is_founding=lambda: loop.raft.is_founding,
             now_ns=loop.now,
             changed=self._changed,
-            is_held=lambda: directory.identity.is_held,
         )
         self._told = loop.raft.excluded, loop.raft.may_found
-        """What the core knows of the history, or will know in its next turn."""
+        """The history as last reported to the core, so that only changes are fed to it."""
         self.history.log_exclusion()
 
     def founded(self, founder: str) -> None:
-        """The log's first entry was applied, and names the first leader's data directory and the time."""
-        # A forced recovery keeps that entry, but begins a history of its own.
-        # A restored log lacks it, so founders of a later incarnation that apply it have begun a second history.
+        """Take the origin from the log's first entry, which names the first leader's data directory and the time."""
+        # A forced recovery keeps that entry but has its own origin, so it ignores the entry. A restored log lacks the
+        # entry, so founders of a later incarnation that apply it have begun a second history, and take its origin.
         is_founder = bool(self._directory.voters) and RECOVERY_ORIGIN not in self.history.origin
         if self._directory.incarnation == FIRST_INCARNATION or is_founder:
             self.history.take_origin(founders.FOUNDING + founder)
@@ -70,17 +86,34 @@ class HistoryKeeper:
         except StorageError as error:
             loop.fail(error)
         if founders.gave_up(history.excluded):
-            # A wiped member stays up, so that `status` can show it. No cluster has this node as a working member.
+            # Stop, since no cluster has this node as a member. An excluded member stays up, so that `status` shows it.
             loop.fail(founders.cluster_exists(self._directory.node_id, history.excluded))
         elif history.excluded:
             loop.step_down("excluded")
         if disconnect:
-            # This may run within a handshake, whose connection must first finish its reply.
+            # Disconnect later, because this may run within a handshake, which must first finish its reply.
             loop.soon(lambda: self._disconnect(history.excluded or "this node's origin has changed"))
 
+    def awaited(self) -> list[str]:
+        """The voters that a new cluster's first election waits for."""
+        if not self._loop.raft.is_founding:
+            return []
+        connected = {node for node, link in self._links().items() if link.connected}
+        return [voter for voter in self._loop.raft.voting_peers if voter not in connected]
+
+    def before_turn_ends(self, now: int) -> None:
+        if self._loop.raft.current_term or now < self._quiet_until or (awaited := self.awaited()) == self._logged:
+            return
+        self._logged = awaited
+        if awaited:
+            reason = founders.waits_for(awaited)
+            _LOG.warning("first_election_waits", reason=reason, next_step="fencepost explain NO_LEADER")
+
     def status(self) -> HistoryStatus:
-        return HistoryStatus(self.history.origin, self.history.excluded, self.history.conflicts())
+        return HistoryStatus(self.history.origin, self.history.excluded, self.history.conflicts(), self.awaited())
 
     def readiness(self) -> dict[str, Check]:
+        if awaited := self.awaited():
+            return {"leader": Check(False, f"knows no leader: {founders.waits_for(awaited)}")}
         excluded = self.history.excluded
         return {"history": Check(False, f"excluded: {excluded}")} if excluded else {}

@@ -11,7 +11,6 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Sequence
 from typing import Any
 
-from ..base.levels import INSTANCES_LEVEL
 from ..raft.core.entry import Entry, EntryKind
 from ..raft.node.apply.cluster import Instances, encode_change
 from ..raft.node.loop import RaftLoop
@@ -47,7 +46,7 @@ class InstanceRecorder(LoopObserver):
         self._proposal = _Proposal()
 
     def unrecorded(self) -> Instances | None:
-        """The members that this node has admitted and the log lacks. A node that has met no member needs no record."""
+        """The admitted members' instances that the log lacks, or None. A node that has met none records nothing."""
         directory, members = self._directory, self._loop.raft.configuration.members
         recorded = self._cluster.instances(directory.incarnation)
         known = directory.known_instances()
@@ -67,13 +66,13 @@ class InstanceRecorder(LoopObserver):
         loop, raft = self._loop, self._loop.raft
         self._next_check = now + raft.options.heartbeat_interval
         ready = loop.leads_in(raft.current_term) and loop.applier.last_applied >= raft.term_start_index
-        if ready and self._cluster.level >= INSTANCES_LEVEL and (missing := self.unrecorded()):
+        if ready and (missing := self.unrecorded()):
             self._proposal.pending = True
             loop.propose_internal(EntryKind.CLUSTER, (encode_change(missing),), self._proposal, (None,))
 
 
 class _Proposal(ProposalSink):
-    """However a proposal ends, the next check finds out from the state what is still missing."""
+    """Tracks whether a proposal is pending. Its result is ignored, because the next check sees what is missing."""
 
     pending = False
 

@@ -14,7 +14,7 @@ from typing import Any
 
 from msgspec.structs import replace as replace_fields
 
-from ..api.status import Check, ConfigurationStatus
+from ..api.status import Check, ConfigurationStatus, Tls
 from ..base.errors import TransportError
 from ..base.logs import get_logger
 from ..base.principal import Certificate
@@ -25,11 +25,11 @@ from ..machines.replays.watch import ReplayWatch
 from ..machines.shared_log import staging_of
 from ..outbox.dispatch.calls.runtime import LoopRuntime
 from ..outbox.service.command_log import Lines
-from ..outbox.state.codec import Retention
 from ..raft.core.options import Options
 from ..raft.node.loop import RaftLoop
 from ..raft.node.runner import BlockingRunner, run_on
 from ..raft.node.system import SystemClock
+from ..sources.shortfall import check_tables
 from ..storage.directory.identity import DataDirectory
 from ..storage.disk import RealDisk
 from ..storage.shortage import Shortage
@@ -43,11 +43,12 @@ from ..transport.wire.handshake import LocalNode
 from .closing import Closing, Step, close_part
 from .config.configured_node import ConfiguredNode
 from .config.definitions import check_on_end, make_definitions, make_sources
+from .config.doors import door_of
 from .config.extensions import Extensions
 from .config.listening import Listening
 from .config.reload import Reloader
 from .config.settings import NodeConfiguration, definitions_digest
-from .config.tls import load_tls, plain_warnings, tls_status
+from .config.tls import load_tls
 from .disk_defaults import with_short_log
 from .forwarding_watch import ForwardingWatch
 from .loading import Loaded, load
@@ -121,7 +122,7 @@ class Server(ConfiguredNode):
             ),
             definitions=lambda: make_definitions(configuration, extensions),
             sources=sources,
-            tls_status=lambda: tls_status(configuration, self.tls),
+            tls_status=lambda: Tls(mode="off") if self.tls is None else self.tls.status(),
             configuration_status=self._configuration_status,
             configuration_checks=self._further_checks,
             priority=lambda: self.configuration.node.priority,
@@ -144,7 +145,7 @@ class Server(ConfiguredNode):
         try:
             loaded = await run_on(runner, lambda: load(self._ports, self.settings, undo))
         except BaseException:
-            # After a cancellation the thread may still be repairing the log, so the directory stays locked until then.
+            # Close on the same thread, so that the directory stays locked while a cancelled load repairs the log.
             await run_on(runner, undo.close)
             raise
         else:
@@ -174,6 +175,7 @@ class Server(ConfiguredNode):
                 unread_bytes_max=configuration.limits.client_buffer_bytes,
                 resolver=self._listening,
                 tls=self.tls,
+                door=door_of(configuration, "client"),
                 gate=self.gate,
                 require_running=self.require_running,
             )
@@ -200,6 +202,7 @@ class Server(ConfiguredNode):
             resolver=self._listening,
             on_failure=loop.fail,
             tls=self.tls,
+            door=door_of(self.configuration, "peer"),
             forwarded=lambda: ForwardedConnection(self._listener),
         )
 
@@ -221,8 +224,8 @@ class Server(ConfiguredNode):
 
     async def start(self, patience: Patience | None = None) -> None:
         """Open the ports and join the cluster. With ``patience``, wait for ports that are not available yet."""
-        for warning in plain_warnings(self.configuration):
-            _LOG.warning("plain_connections_exposed", reason=warning)
+        if not self.directory.identity.needs_permission:
+            await check_tables(self.configuration.sources.values())
         await self.reloader.start()
         if self.tls is not None:
             self.tls.start()
@@ -259,10 +262,10 @@ class Server(ConfiguredNode):
             _LOG.info("waiting_to_join", next_step=command)
 
     def _withdraw(self, _: object) -> None:
-        """A program may run on with its failed node. To everyone else, that must be like the end of its process.
+        """Make a failed node look to others as if its process had ended, although its program may run on.
 
-        Peers elect at once only if their connections are refused, so the peer port is closed. The other ports stay
-        open to tell the cause, which clients get when they connect again.
+        The peer port is closed, because peers elect at once only if their connections are refused. The other ports stay
+        open, so that clients learn the cause when they connect again.
         """
         if not self.closing.begun:
             for connection in list(self._listener.connections):
@@ -271,7 +274,7 @@ class Server(ConfiguredNode):
 
     def _configuration_status(self) -> ConfigurationStatus:
         problem = self._listening.problems().get("peer", "")
-        # If a peer has connected although the port is on loopback, a proxy or a tunnel must lead to it.
+        # Stop reporting the problem once a peer has connected, because a proxy or a tunnel must then lead to the port.
         self._was_dialled = self._was_dialled or bool(problem and self.transport.dialled_addresses())
         status = self.reloader.status()
         problems = [*status.problems, *self._forwarding.problems()]
@@ -323,7 +326,7 @@ class Server(ConfiguredNode):
         await close_part("log", self._close_storage())
 
     async def _close_storage(self) -> None:
-        """Unlock the directory only after the log's last write, however late. It would overwrite a successor's."""
+        """Close the log, and only then unlock the directory, or a late write could damage the next process's log."""
 
         def close() -> None:
             try:
@@ -332,10 +335,10 @@ class Server(ConfiguredNode):
                 self._disk.revoked = True
                 self.directory.close()
 
-        # Close on another thread, since the disk may hang. The program may be keeping the loop's own threads busy.
+        # Close on a new thread, because the disk may hang and the program may be keeping the loop's own threads busy.
         try:
             closing = asyncio.get_running_loop().run_in_executor(ThreadPoolExecutor(1, "fencepost-close"), close)
-        except RuntimeError:  # Pools take no work once the main thread has ended.
+        except RuntimeError:  # Pools take no work once the main thread has ended, so close here.
             return close()
         await asyncio.shield(closing)
 
@@ -369,14 +372,14 @@ def _settings(configuration: NodeConfiguration, extensions: Extensions) -> Setti
         chunk_bytes=configuration.snapshots.chunk_bytes,
         lease_reads=extensions.lease_reads,
     )
-    if staging and staging.applier.program.votes:  # A result waits for a follower, which must hear of the commit first.
+    if staging and staging.applier.program.votes:  # Results wait for followers, so tell them of each commit at once.
         options = replace(options, commit_notice_delay=0)
     return Settings(
         options=options,
         peer_address=dialable(configuration.node.advertise or configuration.node.peer),
         client_address=configuration.node.client,
         peers=configuration.peers,
-        retention=Retention(configuration.outbox.retention_ns, configuration.outbox.retention_count),
+        retention=configuration.outbox.retention,
         foreign_on_end={
             (name, effect): on_end
             for name, declared in extensions.declared.items()

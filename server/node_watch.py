@@ -20,14 +20,14 @@ from ..raft.core.events import Role
 from ..raft.core.messages import NodeReport
 from ..raft.node.loop import RaftLoop
 from ..raft.node.observers import LoopObserver
-from .ports import PeerNetwork
+from ..transport.peers.interface import PeerNetwork
 
 LOOK_NS = SECOND
 REPEAT_NS = 5 * SECOND
 """How often an unchanged report is sent again, for the peers that have missed it."""
 REPORT_LIFE_NS = 3 * REPEAT_NS
 STAYS_UP_NS = 60 * SECOND
-"""A process that answers for this long, or for half of a short ``stall_after``, has stayed up."""
+"""A process that answers for this long, or for half of ``stall_after`` if less, resets its count of restarts."""
 
 _encode, _decode = msgspec.msgpack.Encoder().encode, msgspec.msgpack.Decoder(NodeFacts).decode
 
@@ -60,7 +60,7 @@ class NodeWatch(LoopObserver):
         """When each current finding about a node appeared, by node and cause."""
 
     def heard(self, peer: str, report: NodeReport) -> None:
-        with suppress(msgspec.DecodeError, UnicodeError):  # No report is worth stopping a node for.
+        with suppress(msgspec.DecodeError, UnicodeError):  # Ignore a malformed report, which must not stop the node.
             if peer in self._loop.raft.configuration.members:
                 self._reports.put(peer, _decode(report.facts))
 
@@ -80,7 +80,7 @@ class NodeWatch(LoopObserver):
             for peer in self._heard_at if is_member else ():
                 self._network.send(peer, NodeReport(report))
             if not is_member and facts.nodes[0].low_disk and self._loop.raft.leader:
-                # A new node learns that it is a member from its first snapshot, for which it may have no room.
+                # Report even as a non-member: a new node may lack room for the snapshot that makes it a member.
                 self._network.send(self._loop.raft.leader, NodeReport(report))
 
     def silent_s(self, peer: str) -> float | None:
@@ -88,14 +88,14 @@ class NodeWatch(LoopObserver):
         if not self._network.identities.has_met(peer):
             return None
         now = self._loop.now()
-        # The member may have been up until just before the next look.
+        # Subtract one interval, because the member may have been up until just before the next look.
         return max(now - self._heard_at.get(peer, now) - LOOK_NS, 0) / SECOND
 
     def of_peers(self) -> dict[str, NodeFacts]:
         return self._reports.current()
 
     def reports(self) -> list[NodeFacts]:
-        """This node's comes first."""
+        """The facts of all members, beginning with this node's."""
         return [self._own_facts(), *self.of_peers().values()]
 
     def add_to(self, facts: Facts) -> None:
@@ -108,7 +108,7 @@ class NodeWatch(LoopObserver):
         behind = {
             peer: raft.log.last_index - each.match_index
             for peer, each in raft.progress.items()
-            if each.heard and now < each.contact_at + REPEAT_NS  # A member that is down is reported as silent.
+            if each.heard and now < each.contact_at + REPEAT_NS  # A member that is down is reported as silent instead.
         }
         facts.members = {
             node: MemberFacts(
@@ -122,7 +122,7 @@ class NodeWatch(LoopObserver):
         }
 
     def _run_of(self, peer: str, now: int) -> _Run:
-        """A member that fails soon after each start is never silent for long."""
+        """Count a member's restarts. One that fails soon after each start is never silent long enough to be noticed."""
         boot, run = self._network.identities.boot_of(peer), self._runs.get(peer)
         if run is None or not run.boot:
             return _Run(boot, now)

@@ -61,7 +61,7 @@ class PeerAddresses(LoopObserver):
         configuration = self._raft.configuration
         if not configuration.members:
             return dict(self._configured)
-        # A leader still has to tell departing members of their removal.
+        # Keep dialling departing members, because a leader still has to tell them of their removal.
         wanted = [*configuration.members, *self._raft.departing]
         configured = {} if self._is_drill() else self._configured
         found = {node: configured.get(node) or configuration.address(node) for node in wanted}
@@ -112,7 +112,7 @@ class PeerAddresses(LoopObserver):
 
     def applied(self, entries: list[Entry], results: list[Any]) -> None:
         if self._awaited_index and entries[-1].index >= self._awaited_index:
-            self.follow()  # Removals are final once committed.
+            self.follow()  # The change is committed, so removed members can now be refused.
 
     def restored(self, snapshot: Snapshot) -> None:
         self.follow()

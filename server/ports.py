@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
-from typing import Any, Protocol
+from typing import Any
 
 from ..api.handlers.records import Answer
 from ..api.status import Check, ConfigurationStatus, Tls
@@ -25,36 +25,14 @@ from ..raft.node.apply.machines import Applier
 from ..raft.node.apply.staging import StagingMachine
 from ..raft.node.loop import RaftLoop
 from ..raft.node.runner import BlockingRunner
-from ..raft.ports import Clock, LogStore, Machine, Randomness, Transport
+from ..raft.ports import Clock, LogStore, Machine, Randomness
 from ..sources.coordinator import Source
 from ..storage.directory.disk_space import DEFAULT_LOW_BYTES
 from ..storage.directory.identity import DataDirectory
 from ..storage.log.store import FileLogStore
 from ..storage.snapshots.store import KEPT
-from ..transport.peers.identities import PeerIdentities
-from ..transport.peers.link import LinkStatus
-from ..transport.peers.network import Sighting
+from ..transport.peers.interface import PeerNetwork
 from ..transport.wire.handshake import LocalNode
-
-
-class PeerNetwork(Transport, Protocol):
-    """What a node needs of :class:`~fencepost.transport.peers.network.PeerTransport`."""
-
-    identities: PeerIdentities
-
-    def set_peers(
-        self, addresses: Mapping[str, str], *, retired: Collection[str], recorded: Mapping[str, str]
-    ) -> None: ...
-
-    def sightings(self) -> dict[str, Sighting]: ...
-
-    def disconnect(self, why: str, only: str = "") -> None: ...
-
-    def links(self) -> dict[str, LinkStatus]: ...
-
-    def is_connected(self, peer: str) -> bool: ...
-
-    def client_address(self, peer: str) -> str: ...
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -14,7 +14,7 @@ R_co = TypeVar("R_co", covariant=True)
 
 
 class _HasCommands:
-    """Programs serialise the fields of :class:`Applied`, and a handle cannot be serialised. So this is no field."""
+    """Holds ``Applied.commands`` outside the fields, because programs serialise those and a handle cannot be."""
 
     __slots__ = ("_commands",)
 
@@ -108,6 +108,8 @@ class NodeStatus:
     """Why this node applies no entries; empty if it does. A stalled node still votes and forwards proposals."""
     failure: str = ""
     """The message of the error that has stopped this node; empty if none has. ``Node.stopped`` raises that error."""
+    held: bool = False
+    """Whether the cluster was restored or recovered, and waits for ``Node.release_cluster``."""
 
 
 @dataclass(frozen=True, slots=True)

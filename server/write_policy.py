@@ -1,32 +1,26 @@
-"""Joins the parts of a node that can refuse a write (``WritePolicy``)."""
+"""Tells submissions and proposals whether the cluster has halted (``WritePolicy``)."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any
 
-from ..machines.applying.applier import ProposalApplier
-from ..outbox.service.admission import Demand
 from ..outbox.status import Cause
+from ..raft.node.loop import RaftLoop
 from ..sources.coordinator import SourceCoordinator
 
 
-@dataclass(kw_only=True)
+@dataclass
 class Writes:
-    admits: Callable[[bytes], bool]
-    applier: ProposalApplier[Any, Any] | None
+    """Skips the comparison's code if the cluster has no sources or disagreements, because it then cannot halt."""
+
+    loop: RaftLoop
     sources: Callable[[], SourceCoordinator]
-    """They write through the service, and so are made after it."""
-
-    def demands_of(self, proposals: list[bytes]) -> Sequence[Demand]:
-        return self.applier.demands_of(proposals) if self.applier else ()
-
-    def demand_of_endings(self, effect: str) -> Demand:
-        return self.applier.feeds.get(effect, {}) if self.applier else {}
+    """This is a function, because the sources write through the service and so are made after it."""
 
     def halt(self) -> Cause | None:
-        return self.sources().halt()
+        return self.sources().halt() if self.loop.applier.cluster.has_disagreements() else None
 
     def may_halt(self) -> bool:
-        return self.sources().may_halt()
+        sources = self.sources()
+        return bool(sources.sources) and sources.may_halt()

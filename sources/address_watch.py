@@ -57,7 +57,7 @@ class AddressWatch:
         if not self._table.server:
             return
         asked_ns, server = self._now_ns(), ""
-        with suppress(Exception):  # If there is an outage, the relay reports it.
+        with suppress(Exception):  # The relay reports an outage, so this task can ignore it.
             async with asyncio.timeout(ANSWER_S):
                 server = await probe.addressed_server()
         if server:

@@ -16,13 +16,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import suppress
 from functools import partial
 from itertools import islice
 from operator import itemgetter
 from typing import Any, TypeVar
 
-from ..base.levels import CANCEL_IN_DOUBT_LEVEL, METADATA_LEVEL
+from ..base.levels import LATE_CANCEL_LEVEL
 from ..base.logs import get_logger
 from ..outbox.dispatch.proposing import propose
 from ..outbox.dispatch.sources import Leadership
@@ -41,9 +40,8 @@ from ..outbox.state.codec import (
 from ..outbox.state.command_state import CommandState
 from ..outbox.state.machine import OutboxMachine, SubmitResult
 from ..outbox.state.operator_requests import would_keep_cancel
-from ..outbox.state.record import AT_REST, TERMINAL, CommandRecord
+from ..outbox.state.record import TERMINAL, CommandRecord
 from ..raft.core.entry import Entry, EntryKind
-from ..raft.core.level import LevelTooLow
 from ..raft.node.loop import RaftLoop
 from .agreement.reused_ids import successors_in_use
 from .late_rows import LateRows
@@ -84,7 +82,7 @@ class Cancellations:
         """The cancellations that were read and are still in the table: a note for the history, by operation id."""
         self._row_ids: dict[str, int] = {}
         """For each operation id in ``notes``, the highest row id among its cancellations."""
-        # An operator may have cancelled a command just before the failover, and its row may not be deleted yet.
+        # Sweep recently cancelled commands too, because the previous leader may not have deleted their rows yet.
         recent = islice(reversed(machine.ended), SWEPT_AT_ONCE)
         self.unswept = dict.fromkeys(each.operation_id for each in recent if each.cancel_ns)
         """The operation ids whose rows are to be swept, in that order."""
@@ -143,7 +141,7 @@ class Cancellations:
         late = {}
         for row in rows:
             if self._service.is_archived(row.operation_id):
-                await asyncio.sleep(0)  # One turn of the event loop reads the archive at most once.
+                await asyncio.sleep(0)  # Yield, so that a turn of the loop reads the archive at most once.
             if self._is_late(row):
                 # Store no error yet if the id is that of a lost row or a lost effect. The relay's next read handles
                 # such a row, and may have to rename it.
@@ -151,12 +149,12 @@ class Cancellations:
         return late
 
     def _with_successors(self, notes: Mapping[str, T]) -> Mapping[str, T]:
-        """The application knows a renamed row only by its original id."""
+        """Extend each cancellation to the new ids of renamed rows, since the application knows only the original id."""
         successors = partial(successors_in_use, self._machine, takes_new_rows=self._takes_new_rows())
         return {each: note for name, note in notes.items() for each in (name, *successors(name))}
 
     def applied(self, entries: list[Entry], results: list[Any]) -> None:
-        """Called before any of these entries' commands can start."""
+        """Cancel the commands that these entries have added or changed, if that is asked for, before any can start."""
         changed: list[CommandRecord] = []
         for entry, result in zip(entries, results, strict=True):
             if type(result) is SubmitResult and self.notes:
@@ -169,14 +167,14 @@ class Cancellations:
                 changed += result
         for command in changed:
             if command.cancel_ns and command.operation_id not in self.notes:
-                # The command's row may have survived a failover. It would run once the cluster has forgotten the id.
+                # Sweep for the command's row. If a failover has left it, it would run once the id is forgotten.
                 self.unswept[command.operation_id] = None
-        # A command may have arrived after its cancellation, or have been in doubt and now be about to be retried.
+        # Cancel again, because a command may have arrived after its cancellation, or be about to retry after doubt.
         if cancels := self._cancels(each.operation_id for each in changed if each.operation_id in self.notes):
             propose(self._loop, *cancels)
 
     async def to_sweep(self) -> list[str]:
-        """The ids for the next sweep. They stay unswept until :meth:`swept`, but behind the others."""
+        """The ids for the next sweep. They move to the end of ``unswept``, so that stuck ones starve no others."""
         names = list(islice(self.unswept, SWEPT_AT_ONCE))
         for name in names:
             self.unswept[name] = self.unswept.pop(name)
@@ -184,50 +182,42 @@ class Cancellations:
         await self._cancel_archived(names)
         return names
 
-    async def enter(
-        self, commands: Mapping[Row, Command], receipt: Callable[[int, float], bytes]
-    ) -> tuple[list[Row], set[str]]:
+    async def enter(self, commands: Mapping[Row, Command], receipt: Callable[[int, float], bytes]) -> list[Row]:
         """Enter these rows' commands in the log, cancelled. Backlog limits do not apply, since they end at once.
 
-        Returns the rows that may now be deleted, and the ids that have to wait for a higher feature level.
+        Returns the rows that may now be deleted.
         """
         entries: list[OutboxEntry | bytes] = []
-        done, waiting = [], set()
+        done = []
         for row, command in commands.items():
             name = row.operation_id
             if self._service.is_archived(name):
-                await asyncio.sleep(0)  # One turn of the event loop reads the archive at most once.
+                await asyncio.sleep(0)  # Yield, so that a turn of the loop reads the archive at most once.
             if self._service.knows(name):
-                # A row that cannot be taken for a repeat goes with the cancellation of its id. Any other command with a
-                # known id is left for the relay to refuse.
+                # A row that is no repeat is deleted only if its id has a cancellation. Any other row with a known id is
+                # deleted if it matches its command, and is otherwise left for the relay to refuse.
                 is_settled = name in self.notes if self._no_repeat(row) else not self._service.refusal(command)
                 if is_settled:
                     done.append(row)
             elif name in self.notes:
-                try:
-                    self._tenure.check_may_end(command.resource)
-                except LevelTooLow:
-                    waiting.add(name)
-                else:
-                    entries += self._entries(command, receipt(row.id, row.created_s))
-                    done.append(row)
+                entries += self._entries(command, receipt(row.id, row.created_s))
+                done.append(row)
         await self._commit(entries)
-        return done, waiting
+        return done
 
     def _entries(self, command: Command, receipt: bytes) -> list[OutboxEntry | bytes]:
-        # A failover may keep only the first entry. The command must not run then, ahead of the earlier rows of its
-        # lane. So it is scheduled for never, and the next leader cancels it.
-        metadata = command.metadata if self._machine.level >= METADATA_LEVEL else None
-        command = with_metadata(Command(*command[:5], ONLY_TO_CANCEL_NS), metadata or None)
+        # A failover may keep the submission and lose the cancellation. The command would then overtake the earlier rows
+        # of its lane, so it is scheduled for never, and the next leader cancels it.
+        command = with_metadata(Command(*command[:5], ONLY_TO_CANCEL_NS), command.metadata or None)
         if len(data := encode(command)) > (bytes_max := self._loop.raft.options.entry_bytes_max):
             return []
         cancel = Cancel(command.operation_id, self._tenure.token, False, self.notes[command.operation_id])
         return [with_receipt(data, receipt, bytes_max), cancel]
 
     async def honoured(self, names: Iterable[str]) -> set[str]:
-        """The ids that need their cancellation no longer. Below feature level 4, a command in doubt needs it."""
+        """The ids whose cancellations may be deleted, because their commands are cancelled, finished or unknown."""
         if not self._tenure.authority.valid():
-            return set()  # A newer leader may have a command that this node does not know.
+            return set()  # Delete none, because a newer leader may have a command that this node does not know.
         found = ((name, self._machine.by_id.get(name)) for name in names)
         return {name for name, command in found if not command or command.cancel_ns or command.state in TERMINAL}
 
@@ -244,31 +234,29 @@ class Cancellations:
             await self._commit(self._cancels(names[first : first + PROPOSED_AT_ONCE]))
 
     async def _cancel_archived(self, names: Sequence[str]) -> None:
-        """Even an archived command can be redriven if it has failed, or redone, so it must keep the request too."""
+        """Record the cancellation on archived commands too, since it affects a redrive, a redo or a later row."""
         machine = self._machine
-        if not (machine.losses.open or any(counts[CommandState.FAILED] for counts in machine.counts.values())):
+        could_run = machine.losses.open or any(counts[CommandState.FAILED] for counts in machine.counts.values())
+        if not could_run and machine.level < LATE_CANCEL_LEVEL:
             return
         cancels = []
         for name in names:
             if name in self.notes and self._service.is_archived(name):
-                await asyncio.sleep(0)  # One turn of the event loop reads the archive at most once.
+                await asyncio.sleep(0)  # Yield, so that a turn of the loop reads the archive at most once.
                 cancels += self._cancels([name], archived=True)
-        for cancel in cancels:  # Applying each reads the archive again.
+        for cancel in cancels:  # Commit them one by one, because applying each reads the archive again.
             await self._commit([cancel])
 
     def _cancels(self, names: Iterable[str], *, archived: bool = False) -> list[Cancel]:
         """The entries that cancel these commands. Until they are applied, no attempt of the commands starts."""
-        cancels, also_in_doubt = [], self._machine.level >= CANCEL_IN_DOUBT_LEVEL
-        unaffected = TERMINAL if also_in_doubt else AT_REST
+        cancels, records_all = [], self._machine.level >= LATE_CANCEL_LEVEL
         for name in dict.fromkeys(names):
             command = (self._machine.commands if archived else self._machine.by_id).get(name)
             if not command or name not in self.notes or command.cancel_ns:
                 continue
-            if command.state not in unaffected or would_keep_cancel(self._machine, command):
-                with suppress(LevelTooLow):  # The command cannot start either, and a later sweep tries again.
-                    self._tenure.check_may_end(command.resource)
-                    self._tenure.prepare_to_cancel(command)
-                    cancels.append(Cancel(name, self._tenure.token, False, self.notes[name], also_in_doubt))
+            if records_all or command.state not in TERMINAL or would_keep_cancel(self._machine, command):
+                self._tenure.prepare_to_cancel(command)
+                cancels.append(Cancel(name, self._tenure.token, False, self.notes[name], True))
         return cancels
 
     async def _commit(self, entries: Sequence[OutboxEntry | bytes]) -> None:

@@ -9,6 +9,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple
 
+from ..api.service import NodeService
 from ..api.status import RefusedRow, SourceStatus
 from ..base.errors import Busy
 from ..base.logs import get_logger
@@ -16,7 +17,6 @@ from ..base.units import SECOND
 from ..base.values import encodable
 from ..outbox.dispatch.calls.runtime import LoopRuntime
 from ..outbox.dispatch.sources import Dispatching, Leadership
-from ..outbox.service.submissions import ClientService
 from ..outbox.state.codec import TIME_NS_MAX
 from ..outbox.state.machine import OutboxMachine
 from ..raft.core.entry import Entry
@@ -61,7 +61,7 @@ class SourceCoordinator(LoopObserver):
         sources: Mapping[str, Source],
         cluster_id: str,
         effects: Dispatching,
-        service: ClientService,
+        service: NodeService,
         loop: RaftLoop,
         machine: OutboxMachine,
         records: CounterpartStore,
@@ -143,19 +143,17 @@ class SourceCoordinator(LoopObserver):
         self._clear_scheduled(tenure, now)
 
     def _clear_scheduled(self, tenure: Leadership, now: int) -> None:
-        """Let the scheduled commands start that were due when every source was last read, and ask for a read if others
-        are due by now.
-        """
+        """Let the scheduled commands start that were due at every source's last read. Ask for reads if more are due."""
         cleared_ns, late = TIME_NS_MAX, ""
         for name, each in self._cancellations.items():
-            read_ns = each.read_ns  # The relay's thread may change it meanwhile.
-            # The wait counts from the source's failure, so that a long outage delays no command that comes due later.
+            read_ns = each.read_ns  # Read it only once, because the relay's thread may change it.
+            # Start the wait when the source fails, so that a command due later in the outage need not wait again.
             failing = self.relay(name).progress.state == "unavailable" and not self.sources[name].wait_for_cancellations
             if each.awaited_since is None and (failing or tenure.has_come_due(read_ns)):
                 each.awaited_since = now
                 self.runtime.run(self.relay(name).wake, _ended)
             waited_ns = 0 if each.awaited_since is None else now - each.awaited_since
-            is_late = waited_ns >= WAIT_S * SECOND  # Until then, a busy database is no reason for an alarm.
+            is_late = waited_ns >= WAIT_S * SECOND  # A shorter wait is normal for a busy database.
             if not is_late or self.sources[name].wait_for_cancellations:
                 cleared_ns, late = min(cleared_ns, read_ns), name if is_late else late
         if cleared_ns > self._gate.cleared_ns and tenure.has_come_due(self._gate.cleared_ns):
@@ -236,7 +234,8 @@ class SourceCoordinator(LoopObserver):
         loop = asyncio.get_running_loop()
         owner = Owner(self._cluster_id, tenure.token.incarnation, tenure.token.term)
         source, records, now_ns = self.sources[name], self.records, self._effects.now_ns
-        no_repeat, parts = partial(self._gate.why_no_repeat, name), (tenure, self._loop, self._machine, self._service)
+        no_repeat, submissions = partial(self._gate.why_no_repeat, name), self._service.submissions
+        parts = tenure, self._loop, self._machine, submissions
         if name not in self._cancellations:
             late = LateRows(name, self._machine, tenure.token, self._dated)
             self._cancellations[name] = Cancellations(
@@ -253,7 +252,7 @@ class SourceCoordinator(LoopObserver):
         restoration = Restoration(tenure, self._loop, self._machine, self._gate)
         if name in self._gate.unread:
             restoration = self._restoration = self._restoration or restoration
-        kept = KeptRows(name, restoration, self._loop, self._service, cancellations)
+        kept = KeptRows(name, restoration, self._loop, submissions, cancellations)
         exchange = Exchange(name, source.keep_ns, records, tenure, self._gate, kept)
         helpers = submitter, cancellations, exchange, ReusedRows(records, tenure)
         relay = Relay(name, source.connect, owner, self._known_effects, *helpers, loop)
@@ -276,7 +275,7 @@ class SourceCoordinator(LoopObserver):
         return bool(awaited)
 
     async def stamp_before_stop(self) -> None:
-        """Store the last endings, and new stamps unless a successor is waiting to take over unfinished commands."""
+        """Store the last endings and new stamps. Stamps are skipped if they would delay a successor that has work."""
         stamps = not self.records.activity()[0] or self._loop.is_sole_voter()
         with suppress(TimeoutError):
             async with asyncio.timeout(LAST_STAMP_S):

@@ -89,7 +89,7 @@ def _open(target: Any) -> tuple[Database, Callable[[str, Sequence[Any]], Sequenc
 
     if is_instance(target, "sqlalchemy", "Connection") and target.dialect.name in ("postgresql", "sqlite"):
         if not target.in_transaction():
-            target.begin()  # The first statement would do so too. An application's listener may send the BEGIN.
+            target.begin()  # Begin now, because a listener of the application may send BEGIN, which ends autocommit.
         driver, execute = target.connection.dbapi_connection, on_sqlalchemy
     elif getattr(target, "vendor", "") in ("sqlite", "postgresql"):  # Django
         target.ensure_connection()
@@ -126,7 +126,7 @@ def _prepared(cursor: Any, sql: str) -> str:
 def sqlite_autocommits(connection: sqlite3.Connection) -> bool:
     """Whether the next write would commit by itself."""
     automatic = connection.isolation_level is None
-    with suppress(AttributeError, sqlite3.ProgrammingError):  # It is new in Python 3.12, and may be tied to a thread.
+    with suppress(AttributeError, sqlite3.ProgrammingError):  # Before 3.12, or on another thread, the read can fail.
         automatic |= connection.autocommit is True  # type: ignore[attr-defined]  # mypy checks for Python 3.11.
     return automatic and not connection.in_transaction
 

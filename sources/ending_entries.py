@@ -29,7 +29,7 @@ from ..outbox.state.on_end import is_follow_up_id
 from ..outbox.state.record import AT_REST, FINAL, CommandRecord
 from ..outbox.state.revival import DISMISSED, may_be_revived
 from ..outbox.state.transitions import AttemptVerdict, Ruling
-from .ending_rows import Ending
+from .ending_rows import KeptEnding
 from .renamed_follow_ups import note_predecessors
 
 SUCCESS_BYTES_MAX = 1 << 16
@@ -45,14 +45,14 @@ def cancel_unapplied(command: CommandRecord, token: FencingToken, note: str, why
     return [Cancel(name, token, True, note, True), Resolve(name, Ruling.ABSENT, command.attempt, token, b"", why)]
 
 
-def abandon(ending: Ending, command: CommandRecord, token: FencingToken) -> list[OutboxEntry]:
+def abandon(ending: KeptEnding, command: CommandRecord, token: FencingToken) -> list[OutboxEntry]:
     """Record again that the command has lost its row, so that its ending gets no follow-up."""
     lost = Losses(Lost.ROW, ending.abandoned_in, LossStatus.OPEN, [command.operation_id])
     return [lost, Abandon(command.resource, token, [command.operation_id], _BEFORE)]
 
 
-def success(ending: Ending, command: CommandRecord) -> Outcome:
-    """A success counts under any token. No leader has the term 0, so the history shows that none has executed this.
+def success(ending: KeptEnding, command: CommandRecord) -> Outcome:
+    """The outcome that restores a success. Any token will do, and its term 0 shows that no leader has executed it.
 
     The token's incarnation is the one in which a ledger may have recorded the command's id, or else 0.
     """
@@ -75,7 +75,7 @@ def joined(entries: list[OutboxEntry]) -> list[OutboxEntry]:
     return result
 
 
-def entries_for(ending: Ending, command: CommandRecord, token: FencingToken) -> list[OutboxEntry]:
+def entries_for(ending: KeptEnding, command: CommandRecord, token: FencingToken) -> list[OutboxEntry]:
     name, resource, state = command.operation_id, command.resource, ending.state
     if state is CommandState.SUCCEEDED and may_be_revived(command):
         return [Redrive(name, REDRIVEN), success(ending, command)]
@@ -96,7 +96,7 @@ def entries_for(ending: Ending, command: CommandRecord, token: FencingToken) -> 
         return []
     if command.state is CommandState.DEAD:
         return [Discard(name, _BEFORE)] if ending.discarded else []
-    # The mark stays with the ending, because the earlier incarnation may have redriven the command in its last moment.
+    # Mark the command as possibly applied: the earlier incarnation may have redriven it after this ending was kept.
     mark = Uncertain(resource, token, [command.index], False)
     entries: list[OutboxEntry] = [mark]
     is_refusal = state is CommandState.FAILED and not ending.discarded
@@ -106,10 +106,10 @@ def entries_for(ending: Ending, command: CommandRecord, token: FencingToken) -> 
     attempt = DispatchRow(command.index, command.attempt + 1)
     row = OutcomeRow(*attempt, AttemptVerdict.REJECTED if is_refusal else AttemptVerdict.DEAD, b"", ending.error, 0)
     entries += Dispatch(resource, token, [attempt]), Outcome(resource, token, [row])
-    # A command that is overdue, or was running in the backup, cannot be dispatched. It is put in doubt and resolved.
+    # An overdue command, or one that was running in the backup, ignores that dispatch. So it is ended through doubt.
     if command.state is CommandState.DISPATCHED:
         entries.append(Cancel(name, token, False, f"it had ended {_BEFORE}"))
     entries += mark._replace(in_doubt=True), Resolve(name, Ruling.NOT_DONE, 0, None, b"", ending.error)
-    # A failed follow-up waits for an operator, and a discard would dismiss it.
+    # A failed follow-up is not discarded, because that would dismiss it before an operator has seen it.
     discards = state is CommandState.FAILED and not (is_refusal and is_follow_up_id(name))
     return [*entries, Discard(name, _BEFORE) if discards else mark]

@@ -17,7 +17,7 @@ from ..outbox.state.command_state import CommandState
 from ..outbox.state.record import TERMINAL, CommandRecord
 
 ROW_CHARACTERS = 1 << 18
-"""A row ends with the ending that reaches about this size."""
+"""A row is closed as soon as its endings reach about this size."""
 DIGEST_BYTES = 9
 """How much of a plain success's digest is kept. It only has to tell apart the commands that have had one id."""
 SUPERSEDED = "not executed: its command had another ending before the restore"
@@ -26,7 +26,7 @@ _SUCCESS_CHARACTERS = 32
 _MANY = '{"id":"",'
 
 
-class Ending(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
+class KeptEnding(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """The state of a command that has ended or was to be cancelled. A redrive or redo makes it unfinished."""
 
     id: str
@@ -49,6 +49,8 @@ class Ending(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """The id of the command's latest follow-up, or empty if it has had none. Version 0.6.0 did not store it."""
     reported: CommandState = _SUCCEEDED
     """The state that this follow-up reports."""
+    enqueued: bool = False
+    """Whether a state machine has enqueued the command, and so may do that again after a restore."""
 
     @property
     def order(self) -> tuple[int, int, int]:
@@ -63,12 +65,12 @@ class Ending(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
         return self.digest[:DIGEST_BYTES] == digest[:DIGEST_BYTES]
 
 
-def unfinished_follow_up(ending: Ending) -> Ending:
+def unfinished_follow_up(ending: KeptEnding) -> KeptEnding:
     """The state of a follow-up of ``ending`` whose own ending no source has kept."""
-    return Ending("", b"", ending.incarnation, ending.time_ns, 1, CommandState.COMMITTED)
+    return KeptEnding("", b"", ending.incarnation, ending.time_ns, 1, CommandState.COMMITTED)
 
 
-def superseded_follow_up(ending: Ending, command: CommandRecord | None) -> Ending | None:
+def superseded_follow_up(ending: KeptEnding, command: CommandRecord | None) -> KeptEnding | None:
     """The cancelled state for a follow-up that reports an outdated ending of ``command``.
 
     Returns None unless ``ending`` is the command's last ending.
@@ -82,7 +84,7 @@ class _Success(NamedTuple):
     id: str
     digest: bytes
     after_ns: int
-    """Counts from the time of the line."""
+    """The time of the success, relative to ``time_ns`` of its line."""
     result: bytes
     follow_up: str
 
@@ -93,13 +95,13 @@ class _Successes(msgspec.Struct):
     successes: list[_Success]
 
 
-_decode_ending = msgspec.json.Decoder(Ending).decode
+_decode_ending = msgspec.json.Decoder(KeptEnding).decode
 _decode_successes = msgspec.json.Decoder(_Successes).decode
 
 
-def encode(endings: Iterable[Ending]) -> Iterator[str]:
+def encode(endings: Iterable[KeptEnding]) -> Iterator[str]:
     """The texts of the rows that store these endings, which are of one incarnation."""
-    lines, plain, size = list[str](), list[Ending](), 0
+    lines, plain, size = list[str](), list[KeptEnding](), 0
     for ending in endings:
         if ending.is_plain:
             plain.append(ending)
@@ -118,21 +120,23 @@ def _line(value: object) -> str:
     return json.dumps(msgspec.to_builtins(value), separators=(",", ":")) + "\n"
 
 
-def _line_of_successes(endings: list[Ending]) -> str:
+def _line_of_successes(endings: list[KeptEnding]) -> str:
     if not endings:
         return ""
-    head = Ending("", b"", endings[0].incarnation, endings[0].time_ns, 0, _SUCCEEDED)
+    head = KeptEnding("", b"", endings[0].incarnation, endings[0].time_ns, 0, _SUCCEEDED)
     successes = [(each.id, each.digest, each.time_ns - head.time_ns, each.result, each.follow_up) for each in endings]
     return _line({**msgspec.to_builtins(head), "successes": successes})
 
 
-def decode(text: str, *, plain: bool) -> list[Ending]:
+def decode(text: str, *, plain: bool) -> list[KeptEnding]:
     """Either the plain successes of a row, or its other endings."""
     lines = [line for line in text.splitlines() if line.startswith(_MANY) == plain]
     if not plain:
         return list(map(_decode_ending, lines))
     return [
-        Ending(name, digest, each.incarnation, each.time_ns + after_ns, 0, _SUCCEEDED, result=result, follow_up=next_id)
+        KeptEnding(
+            name, digest, each.incarnation, each.time_ns + after_ns, 0, _SUCCEEDED, result=result, follow_up=next_id
+        )
         for each in map(_decode_successes, lines)
         for name, digest, after_ns, result, next_id in each.successes
     ]

@@ -19,25 +19,26 @@ from ..outbox.state.command_state import CommandState
 from ..outbox.state.follow_up_ids import follow_up_id_of
 from ..outbox.state.loss_table import LossStatus, Lost
 from ..outbox.state.machine import OutboxMachine
-from ..outbox.state.on_end import FOLLOW_UP_PREFIX
+from ..outbox.state.on_end import FOLLOW_UP_PREFIX, MACHINE
+from ..outbox.state.receipt import enqueuing_entry
 from ..outbox.state.record import AT_REST, CommandRecord
 from ..raft.core.entry import Entry, EntryKind
-from .ending_rows import DIGEST_BYTES, Ending, encode
+from .ending_rows import DIGEST_BYTES, KeptEnding, encode
 from .renamed_follow_ups import WaitForEndings
 from .table import Table, run_on
 
 UNWRITTEN_MAX = 100_000
-"""If more endings wait for an unavailable source, the further ones are later looked up in the state."""
+"""With this many endings unwritten, further ones are not queued. The next write finds them by scanning the state."""
 PAUSE_S = 0.01
 """The pause between two writes, so that a flood of endings leaves the database to the application."""
 SUCCESS_PAUSE_S = 0.1
-"""The pause if only successes wait that have nothing to do with a follow-up. Under load, they go with the stamps."""
+"""The longer pause if only plain successes without follow-ups wait. Under load, each new stamp writes them anyway."""
 SCANNED_AT_ONCE = 4096
-"""A write that fills a gap ends when it has this many endings."""
+"""While a gap is being filled, endings are written in batches of about this many."""
 VISITED_AT_ONCE = 1000
 _SUCCEEDED = CommandState.SUCCEEDED
 _NAMING = (codec.CANCEL, codec.ABANDON, codec.DISCARD, codec.LOSSES)
-"""The entries that can change an ended command without having it in their result."""
+"""The entry types that can change an ended command without returning it, so that it has to be looked up by id."""
 
 
 class EndingKeeper:
@@ -48,14 +49,14 @@ class EndingKeeper:
         self._incarnation = incarnation
         self._now_ns = now_ns
         self._node_loop = asyncio.get_running_loop()
-        self._unwritten: dict[str, Ending] = {}
-        self._writing: list[Ending] = []
+        self._unwritten: dict[str, KeptEnding] = {}
+        self._writing: list[KeptEnding] = []
         """The endings of the current write, or of one that has failed."""
         self._written_at = self._wake_at = 0.0
         self._keeps = self._is_urgent = False
         self._has_gap = False
         """Whether an ending since the stored stamp may be neither in the table nor on its way there."""
-        self._scan: Iterator[list[Ending]] | None = None
+        self._scan: Iterator[list[KeptEnding]] | None = None
         """Yields the endings that fill a gap."""
         self._collected_ns = 0
         """The endings before this time are stored, or are part of the write in progress."""
@@ -66,7 +67,7 @@ class EndingKeeper:
         return self._keeps and bool(self._has_gap or self._scan or self._unwritten or self._writing)
 
     def begin(self, *, keeps: bool) -> None:
-        """Call at each comparison, because another leader or an older database may have left a gap."""
+        """Call at each comparison. The next write then fills any gap left by another leader or an older database."""
         self._keeps = self._has_gap = self._is_urgent = keeps
 
     async def write_paced(self, table: Table) -> None:
@@ -84,7 +85,7 @@ class EndingKeeper:
     async def write(self, table: Table) -> bool:
         """Store all endings so far. Returns False if the database is locked; no stamp may be stored then."""
         is_last = False
-        while self.is_behind and table.stamp is not None and not is_last:
+        while self.is_behind and not is_last:
             is_last = await run_on(self._node_loop, self._collect, table.stamp.serial)
             endings, self._written_at = self._writing, asyncio.get_running_loop().time()
             for text in encode(endings):
@@ -98,14 +99,14 @@ class EndingKeeper:
         """Note the endings that these entries have made or undone. Returns whether the relay has to be woken."""
         if not self._keeps:
             return False
-        endings: list[Ending] = []
+        endings: list[KeptEnding] = []
         for entry, result in zip(entries, results, strict=True):
             if entry.kind != EntryKind.OUTBOX:
                 continue
             if type(result) is list and entry.data[1] != codec.DISPATCH:
                 endings += self._endings(result, entry.time_ns)
             if codec.entry_type_of(entry.data) in _NAMING:
-                endings += map(self._ending, self._named(entry, result))
+                endings += map(self.ending_of, self._named(entry, result))
         if not endings:
             return False
         before = bool(self._unwritten), self._is_urgent
@@ -136,7 +137,7 @@ class EndingKeeper:
         if self._writing:
             return False
         if self._has_gap:
-            # A serial that is ahead of cluster time does not tell when its stamp was stored.
+            # If the serial is ahead of cluster time, it does not tell when the stamp was stored, so scan everything.
             self._scan = self._changed_since(stamp_ns if stamp_ns <= self._now_ns() else 0)
             self._has_gap = False
         for part in self._scan or ():
@@ -154,26 +155,26 @@ class EndingKeeper:
         self._writing = []
         self.wait.stored(self._collected_ns)
 
-    def _changed_since(self, since_ns: int) -> Iterator[list[Ending]]:
+    def _changed_since(self, since_ns: int) -> Iterator[list[KeptEnding]]:
         machine = self._machine
         for part in _candidates(machine, since_ns):
-            # A candidate may be an outdated copy. The ending of a plain success has its own time, and so does no harm.
+            # A candidate may be outdated, so look it up again. A plain success need not be: a later ending outranks it.
             changed = (each for each in part if _has_changed(each, since_ns))
             current = (each if _is_plain(each) else machine.commands.get(each.operation_id) for each in changed)
             yield self._endings(list(filter(None, current)), 0)
         for command in filter(None, map(machine.commands.get, list(machine.losses.by_id[Lost.EFFECT]))):
-            yield [self._ending(command)]
+            yield [self.ending_of(command)]
 
-    def _endings(self, commands: list[CommandRecord], since_ns: int) -> list[Ending]:
+    def _endings(self, commands: list[CommandRecord], since_ns: int) -> list[KeptEnding]:
         return [
-            self._success(each) if _is_plain(each) else self._ending(each)
+            self._success(each) if _is_plain(each) else self.ending_of(each)
             for each in commands
             if _has_changed(each, since_ns)
         ]
 
-    def _success(self, command: CommandRecord) -> Ending:
+    def _success(self, command: CommandRecord) -> KeptEnding:
         on_end, row = self._machine.on_end.get((command.resource, command.effect)), command.rows[-1]
-        return Ending(
+        return KeptEnding(
             command.operation_id,
             command.digest[:DIGEST_BYTES],
             self._incarnation,
@@ -184,13 +185,13 @@ class EndingKeeper:
             follow_up=follow_up_id_of(self._machine, command, row) if on_end and _SUCCEEDED in on_end.states else "",
         )
 
-    def _ending(self, command: CommandRecord) -> Ending:
+    def ending_of(self, command: CommandRecord) -> KeptEnding:
         machine, name = self._machine, command.operation_id
         loss, effect = machine.losses.by_id[Lost.ROW].get(name), machine.losses.status(Lost.EFFECT, name)
         on_end = machine.on_end.get((command.resource, command.effect))
         changes = [row for before, row in pairwise(command.history) if row.state != before.state]
         reported = next((row for row in reversed(changes) if on_end and row.state in on_end.states), None)
-        return Ending(
+        return KeptEnding(
             id=name,
             digest=command.digest,
             incarnation=self._incarnation,
@@ -205,10 +206,11 @@ class EndingKeeper:
             effect_lost=effect is LossStatus.OPEN or bool(effect and command.cancel_ns),
             follow_up=follow_up_id_of(machine, command, reported) if reported else "",
             reported=CommandState(reported.state) if reported else _SUCCEEDED,
+            enqueued=enqueuing_entry(command.receipt) is not None and command.resource != MACHINE,
         )
 
 
-def _is_urgent(ending: Ending) -> bool:
+def _is_urgent(ending: KeptEnding) -> bool:
     return not ending.is_plain or bool(ending.follow_up) or ending.id.startswith(FOLLOW_UP_PREFIX)
 
 
@@ -234,7 +236,7 @@ def _has_changed(command: CommandRecord, since_ns: int) -> bool:
             return True
         if row.time_ns < since_ns:
             break
-    # The rows of a redrive may have been trimmed from a long history.
+    # Trimming may have removed a redrive from a long history, so detect it by the command's new lane position.
     return command.index < command.lane_position <= rows[1].index
 
 

@@ -52,7 +52,7 @@ def enqueue(
     if the table lacks a column that the command needs.
 
     In a state machine, pass the :class:`ApplyContext` as ``connection``. An invalid command then raises nothing, and
-    becomes a dead letter (docs/reference/embedding.md).
+    becomes a dead letter (docs/reference/state-machines.md).
     """
     if isinstance(connection, ApplyContext):
         return add_command(connection, resource, effect, _as_json, payload, id, lane, not_before, deadline, metadata)
@@ -131,7 +131,7 @@ def _command(
         if not isinstance(name, str):
             raise CommandInvalid(f"the {what} is {type(name).__name__}, not a string")
     if operation_id is None:
-        # A scheduled row may stay in the table for longer than the retention, and an id of today would expire.
+        # Date the id at ``not_before``. An id with today's date could expire while its row waits in the table.
         now_ns = time.time_ns()
         operation_id = new_operation_id(min(max(moment_ns(not_before, now_ns), now_ns), codec.TIME_NS_MAX))
     fields = operation_id, resource, effect, lane or ""

@@ -25,7 +25,7 @@ Its value is the log index at which the handler's first execution stood in its l
 _MARK = re.compile(rf'"{REDONE}": ?"(\d{{1,19}})"')
 
 _lent: dict[int, HandlerRows] = {}
-"""By the ``id()`` of the driver's connection. Rows on other connections do not share the handler's transaction."""
+"""The connections that handlers are using, by the ``id()`` of the driver's connection."""
 
 
 class HandlerRows:
@@ -37,7 +37,7 @@ class HandlerRows:
         self._counts = Counter[tuple[str, ...]]()
 
     def next_id(self, command: Command) -> str:
-        """The payload is left out, because it may hold a time or a number that differs in each execution."""
+        """Derive the next row's id. The payload is left out, because it may differ in each execution."""
         self._counts[kind := (command.resource, command.effect, command.lane)] += 1
         execution = self._attempt._redoes or execution_of(self._attempt.index, self._attempt.operation_id)
         return derived_id(self._cluster_id, execution, *kind, str(self._counts[kind]))

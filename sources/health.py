@@ -14,7 +14,7 @@ from .relay import RelayProgress
 from .table import Survey
 
 FIRST_ROW_NS = 5 * SECOND
-"""A relay that drains a backlog gets past the table's first row within this time."""
+"""If the first ready row stays the same for this long, the wait is measured from the oldest row's due time."""
 FIRST_READ_NS = 2 * SECOND
 """The time that a new leader gets to find out why old rows wait. ``check health`` waits longer for its first read."""
 COUNT_FAILURES = 2
@@ -40,14 +40,14 @@ class SourceHealth:
         progress = self.progress = copy(self._live)
         survey = progress.survey
         self._observe(survey, now_ns)
-        # The application may have deleted the rows that were held back.
+        # Report no held rows if none is due any more, because the application may have deleted them.
         holding = progress.holding if survey is None or _has_due_rows(survey) else {}
         held_ns = self._held_ns = {each.full: self._held_ns.get(each.full, now_ns) for each in holding.values()}
         is_starting = progress.state == "waiting" and now_ns < self._started_ns + FIRST_READ_NS
         facts = SourceFacts(
             counted=survey is not None and progress.state != "waiting",
             uncounted=self._why_uncounted(now_ns - stall_after_ns),
-            failure=Cause(*progress.failure) if progress.state == "unavailable" else None,
+            failure=Cause(*progress.failure[1:]) if progress.state == "unavailable" else None,
             holding=[
                 Hold(reason, full, progress.relayed_ns.get(key.partition("\n")[0], self._started_ns), held_ns[full])
                 for key, (_, reason, full, *_) in holding.items()
@@ -58,8 +58,7 @@ class SourceHealth:
             exposures=progress.exposures,
         )
         if self._exchange:
-            facts.missing_migration, facts.keep_rows = self._exchange.missing_migration, bool(self._exchange.keep_ns)
-            facts.lacks_only_endings = self._exchange.lacks_only_endings
+            facts.shortfall, facts.keep_rows = self._exchange.shortfall, bool(self._exchange.keep_ns)
         if survey and survey.refused_rows:
             row_id, *_, error = survey.refused_rows[0]
             facts.refused = survey.refused
@@ -88,13 +87,13 @@ class SourceHealth:
             self._survey, self._surveyed_ns = survey, now_ns
 
     def _waiting_since_ns(self, survey: Survey | None) -> int:
-        """The age of a row comes from the table, so that it outlasts a restart."""
+        """Since when the source has made no progress. Row ages come from the table, so no restart resets them."""
         if survey is None or survey.first_ready is None or not _has_due_rows(survey):
             return max(self._read_ns, self._surveyed_ns)
         if survey.scheduled and self.progress.reads:
-            return self._read_ns  # The due rows may be behind scheduled ones of their lanes.
+            return self._read_ns  # Due rows may be waiting behind scheduled ones, so their age proves no stall.
         if self.progress.holding or self.progress.postponing:
-            return self._first_row_ns  # The oldest row may be held back. Its resource's own progress is measured.
+            return self._first_row_ns  # The oldest row may be held back for its resource, so its age proves no stall.
         if self.progress.relayed and self._surveyed_ns < self._first_row_ns + FIRST_ROW_NS:
             return self._first_row_ns
         return self._surveyed_ns - int(survey.oldest_s * SECOND)

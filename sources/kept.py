@@ -27,7 +27,7 @@ _LOG = get_logger("fencepost.sources")
 
 def endings_after(since: int) -> int:
     """The serial after which to read, in order to get all endings that were stored since the stamp ``since``."""
-    # While serials are ahead of cluster time, an ending's serial follows the stored stamp, which may be older.
+    # Start a little earlier: while serials are ahead of cluster time, an ending can get a serial just below ``since``.
     return max(since - SECOND // 1000, 0)
 
 
@@ -71,7 +71,7 @@ class KeptRows:
         await self._read_endings(table, since, plain=True)
         recovered -= await run_on(node_loop, restoration.complete, reading, self._cancellations)
         await self._repeat_cancellations(table)
-        _LOG.warning("kept_rows_read", source=self._source, rows=recovered)
+        _LOG.info("kept_rows_read", source=self._source, rows=recovered)
         return recovered
 
     async def read_offered(self, table: Table, offered: Collection[int]) -> None:
@@ -110,9 +110,9 @@ class KeptRows:
             if not deleted and row.lane and (row.resource, row.lane) in blocked:
                 continue
             if row.operation_id in self._restoration.forgotten:
-                continue  # It would end again, and get a second follow-up.
+                continue  # Entered again, the command would end again and get a second follow-up.
             if self._service.is_archived(row.operation_id):
-                await asyncio.sleep(0)  # One turn of the event loop reads the archive at most once.
+                await asyncio.sleep(0)  # Yield, so that a turn of the loop reads the archive at most once.
             command = self._command(kept)
             refused = command is not None and (
                 self._service.refusal(command) is not None
@@ -134,7 +134,7 @@ class KeptRows:
         deadline_ns = command.deadline_ns
         ending = self._restoration.endings.find(command.operation_id, digest(command)) if deadline_ns else None
         if ending and ending.state in (CommandState.FAILED, CommandState.DEAD):
-            # No outcome can be recorded after a deadline. Only a redrive runs this command, and that drops it anyway.
+            # Drop the deadline, or the ending could not be recorded. A redrive would drop it anyway.
             deadline_ns = 0
         # The horizon must count from when the row was written, so that time becomes the command's not-before time.
         since_ns = min(int(kept.row.created_s * 1e9), kept.serial, self._loop.cluster_time_ns())

@@ -11,13 +11,15 @@ from collections.abc import Callable, Iterable
 
 import msgspec
 
+from ..outbox.state.codec import LostEnding
 from ..outbox.state.command_state import CommandState
 from ..outbox.state.follow_up_ids import incarnation_of, is_stable_id
 from ..outbox.state.machine import OutboxMachine
 from ..outbox.state.on_end import MACHINE, is_follow_up_id, is_timer
 from ..outbox.state.record import FINAL, CommandRecord
+from ..outbox.state.runs import run_index
 from .ending_entries import REDRIVEN
-from .ending_rows import DIGEST_BYTES, Ending, superseded_follow_up, unfinished_follow_up
+from .ending_rows import DIGEST_BYTES, KeptEnding, superseded_follow_up, unfinished_follow_up
 from .renamed_follow_ups import RenamedFollowUps
 
 
@@ -32,7 +34,7 @@ def report_in(command: CommandRecord) -> Report | None:
     try:
         return msgspec.json.decode(command.payload, type=Report) if is_follow_up_id(command.operation_id) else None
     except (msgspec.DecodeError, UnicodeError, RecursionError):
-        return None  # Earlier versions let clients submit ids of the same form.
+        return None  # This is no follow-up: earlier versions let clients submit ids of the same form.
 
 
 class KeptEndings:
@@ -41,16 +43,16 @@ class KeptEndings:
     def __init__(self, machine: OutboxMachine, written_ns: Callable[[str], int]) -> None:
         self._machine = machine
         self._written_ns = written_ns
-        self._latest: dict[str, Ending] = {}
-        self._displaced: dict[tuple[str, bytes], Ending] = {}
+        self._latest: dict[str, KeptEnding] = {}
+        self._displaced: dict[tuple[str, bytes], KeptEnding] = {}
         """By id and digest: the endings of commands whose id was used again after the retention."""
         self._renamed = RenamedFollowUps(machine, self._latest)
         self.eventful: dict[str, None] = {}
         """The ids with an ending that is no plain success."""
         self.wanted: set[str] = set()
-        """The ids whose successes are still to come and are needed, although the log may lack their commands."""
+        """The ids whose plain successes ``add`` must keep when they come, even if the log lacks their commands."""
 
-    def add(self, endings: Iterable[Ending]) -> None:
+    def add(self, endings: Iterable[KeptEnding]) -> None:
         """Drops the plain successes that concern nothing in the log, such as those of clients' later commands."""
         machine, wanted = self._machine, self.wanted
         for ending in endings:
@@ -64,7 +66,7 @@ class KeptEndings:
                 wanted.add(ending.follow_up)
             self._latest[name] = self._later(known, ending) if known else ending
 
-    def _later(self, known: Ending, ending: Ending) -> Ending:
+    def _later(self, known: KeptEnding, ending: KeptEnding) -> KeptEnding:
         older, newer = (known, ending) if known.order <= ending.order else (ending, known)
         if not older.is_of(newer.digest):
             key = older.id, older.digest[:DIGEST_BYTES]
@@ -74,7 +76,7 @@ class KeptEndings:
             self._renamed.note(older, newer)
         return newer
 
-    def find(self, name: str, digest: bytes) -> Ending | None:
+    def find(self, name: str, digest: bytes) -> KeptEnding | None:
         """The latest ending with this id and digest. The digest of a follow-up changes if a result is corrected."""
         ending = self._latest.get(name)
         if ending is None or ending.is_of(digest) or is_follow_up_id(name):
@@ -90,23 +92,32 @@ class KeptEndings:
             ending = self._latest.get(ending.follow_up)
         return False
 
-    def own(self, command: CommandRecord) -> Ending | None:
+    def lost(self, name: str) -> LostEnding | None:
+        """The ending to record for a command that the log lacks, but that a machine or an ending may yet create."""
+        ending, machine = self._latest[name], self._machine
+        if ending.is_plain or not (ending.enqueued or is_stable_id(name)) or name in machine.commands:
+            return None
+        return LostEnding(
+            name, ending.digest, ending.incarnation, ending.state, ending.error, ending.cancel, ending.discarded
+        )
+
+    def own(self, command: CommandRecord) -> KeptEnding | None:
         """The ending under the command's own id, unless the command was submitted or redriven after it."""
         name = command.operation_id
         if name not in self._latest or not (ending := self.find(name, command.digest)):
             return None
         is_delivered = command.resource == MACHINE and ending.state is CommandState.SUCCEEDED
         if is_delivered or is_timer(command.resource, command.effect):
-            return None  # The machine has gone back with the log.
+            return None  # The machine has gone back with the log, so it needs this command again.
         written_ns, window_ns = self._written_ns(name), self._machine.retention.age_limit_ns
         if ending.state in FINAL and window_ns and written_ns > ending.time_ns + window_ns:
-            return None  # That row was no repeat, because the command had been forgotten.
-        if written_ns and command.lane_position == command.index:
-            return ending  # A command from a kept row is older than its submission to this log.
-        start = next((row for row in command.history if row.index >= command.lane_position), None)
+            return None  # The row was written after the old command was forgotten, so it is new work.
+        if written_ns and run_index(command) == command.index:
+            return ending  # A restore submits a kept row's command after its ending, so the ending still applies.
+        start = next((row for row in command.history if row.index >= run_index(command)), None)
         return ending if not start or start.time_ns <= ending.time_ns or start.note.endswith(REDRIVEN) else None
 
-    def of_follow_up(self, command: CommandRecord) -> Ending | None:
+    def of_follow_up(self, command: CommandRecord) -> KeptEnding | None:
         """For a follow-up that a restore has created, the latest state that it had in the earlier incarnation.
 
         A restore can move a command through a state that it never really had, such as in doubt before its success is
@@ -122,7 +133,7 @@ class KeptEndings:
         if not is_stable_id(command.operation_id) or (is_reported and name != command.operation_id):
             return self._renamed.ending_for(command, report.state, origin, ending, name)
         if incarnation_of(self._machine, command) <= ending.incarnation:
-            return None  # The backup had this follow-up.
+            return None  # The follow-up comes from the backup, so ``own`` finds its ending.
         if is_reported:
             return self._latest.get(name) or unfinished_follow_up(ending)
         return superseded_follow_up(ending, origin)

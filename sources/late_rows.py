@@ -112,12 +112,12 @@ class LateRows:
         times = [each.time_ns for each in history if each.time_ns == command.cancel_ns or _REQUEST in each.note]
         if times and not is_restored and not any(THROUGH_SOURCE in each.note for each in history):
             return times[0]
-        # The cancellation's own time is used only if it comes from another source. In the same source, any row that the
+        # Use the cancellation's own time only if it comes from another source. In the same source, any row that the
         # cancellation did not withdraw was committed after it, even if the row's timestamp is older.
         if (written := self._dated.get(name)) and written.source != self._source:
             return written.time_ns
         if name in self._state.losses.by_id[Lost.CANCELLATION]:
-            # The database has lost the cancellation, and so also every row that was written after it.
+            # The database has lost the cancellation and every row after it, so an older row in it cannot be late.
             return command.cancel_ns
         # If the command has no receipt, a row that is older than the command is taken for its own row. That does not
         # work for a command from a kept row, which a restore submits long after the row was written.

@@ -1,7 +1,7 @@
 """Refuses to start a lone node on a data directory that does not belong with the application's database.
 
-A release that fails leaves its predecessor running, which is better than one that starts and halts. Before its start
-the node has not applied its log, so only the claim is compared here. The relay compares the rest.
+If a new deployment fails to start, the previous one keeps running, which is better than starting and then halting. The
+node has not applied its log yet, so only the claim is compared here. The relay compares the rest.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ async def read_state(source: SourceSettings) -> SourceState:
     try:
         return await table.state()
     except FencepostError:
-        return SourceState()  # The relay reports a database that is unavailable or has no table, and keeps trying.
+        return SourceState()  # Start anyway. The relay reports an unavailable database or a missing table, and retries.
     finally:
         await table.close()
 

@@ -50,9 +50,12 @@ from .table import (
     BATCH_ROWS,
     CANCELS,
     CLAIM,
+    COUNT_KEPT,
     ENDINGS,
     FIRST_ID,
     KEEP_ENDINGS,
+    KEEPING_TABLES,
+    KEPT_BEFORE,
     KEPT_COLUMNS,
     LATEST_S,
     METADATA_CHARACTERS_MAX,
@@ -74,6 +77,7 @@ from .table import (
     Stamp,
     Survey,
     TableChanged,
+    check_layout,
     check_serial,
     count_rows,
     poll_delay_s,
@@ -94,8 +98,6 @@ _FIRST, _LAST = -(2**63) + 1, 2**63 - 1
 # qualify names from outside the table, which a new column of the same name would otherwise shadow.
 _NAMES = "(SELECT json_array_elements_text($1::text::json))"
 """Names are passed as a subquery because PostgreSQL hashes a subquery, but would scan an array for every row."""
-_NEVER = "NULL::timestamptz"
-"""Stands for ``not_before`` in a table that lacks the column."""
 # "id + 0" keeps the planner from choosing the primary key, here and below.
 _READY = f"""({{due}} BETWEEN (SELECT to_timestamp($3)) AND to_timestamp({LATEST_S})
         AND resource IN {_NAMES.replace("$1", "$2")}) IS NOT TRUE
@@ -131,7 +133,7 @@ _UNREFUSED = f"""SELECT {_ROW} FROM ({_BATCH} WHERE id > $1::bigint AND error IS
 _READS = """SELECT seq_scan + coalesce(idx_scan, 0) FROM pg_catalog.pg_stat_user_tables
     WHERE relid = to_regclass('fencepost_source') AND current_setting('track_counts')::boolean"""
 _FINGERPRINT = f"{_FILES} + extract(epoch FROM pg_postmaster_start_time())::bigint"
-"""Changes when the table or a partition is replaced, and when the server restarts."""
+"""This value changes when the table or a partition is replaced, or the server restarts. Reads then start over."""
 
 
 def _start(fingerprint: str, next_id: object) -> str:
@@ -163,8 +165,8 @@ WITH state AS MATERIALIZED (
 ), batch AS ({_BATCH} WHERE id >= (TABLE start) AND {_READY} ORDER BY id LIMIT {BATCH_ROWS})
 SELECT (SELECT now::text FROM state), (SELECT fingerprint FROM state), (TABLE start) < {_LAST},
     (SELECT (cluster, incarnation, term) FROM fencepost_source WHERE id = 1),
-    (SELECT (to_json(s.*) ->> 'serial')::bigint FROM fencepost_source s WHERE id = 1 AND {SERVER} = $7),
-    {_IS_MIGRATED}, {_DOUBTS},
+    (SELECT s.serial FROM fencepost_source s WHERE id = 1 AND {SERVER} = $7),
+    {_DOUBTS},
     count(*) = {BATCH_ROWS} OR coalesce(max(total), 0) >= {BATCH_BYTES},
     array_agg(({_ROW}))
 FROM batch WHERE {_FITS}"""
@@ -193,8 +195,8 @@ _OFFER = f"UPDATE fencepost_source SET offered = $4 WHERE {_IS_OWNER} RETURNING 
 _MAY_KEEP_IN = """NOT row_security_active(to_regclass('{0}'))
     AND (SELECT bool_and(has_table_privilege(to_regclass('{0}'), needed))
         FROM unnest(ARRAY['SELECT', 'INSERT', 'DELETE']) AS needed)"""
-_LAYOUT = f"""SELECT {HAS_STAMP}, {HAS_KEPT} AND {_IS_MIGRATED} AND {_MAY_KEEP_IN.format("fencepost_kept")},
-    {HAS_ENDINGS} AND {_MAY_KEEP_IN.format("fencepost_endings")}"""
+_LAYOUT = f"""SELECT {HAS_STAMP} AND {_IS_MIGRATED}, ARRAY[{HAS_KEPT}, {HAS_ENDINGS}],
+    ARRAY[{", ".join(map(_MAY_KEEP_IN.format, KEEPING_TABLES))}]"""
 _SELECT_KEPT = f"""SELECT id::bigint, 0 AS version, operation_id::text, resource::text, effect::text, lane::text,
     payload::text,{{added}} error::text, {_CREATED}"""
 _KEPT = f"""SELECT {_ROW}, serial, error FROM (
@@ -207,9 +209,9 @@ _KEPT = f"""SELECT {_ROW}, serial, error FROM (
     ) AS taken ORDER BY id, serial LIMIT {BATCH_ROWS}) AS batch WHERE {_FITS} ORDER BY id, serial"""
 _KEEP_ENDINGS = f"""{KEEP_ENDINGS}
     HAVING ($3::text, $4::bigint, $5::bigint) = ({READ_OWNER} WHERE id = 1) RETURNING 1"""
-_PRUNE = f"""WITH pruned AS (DELETE FROM fencepost_kept WHERE serial <= (SELECT max(serial) FROM
-        (SELECT serial FROM fencepost_kept WHERE serial < $1 ORDER BY serial LIMIT {PRUNED_AT_ONCE}) AS oldest)
-    RETURNING 1) SELECT count(*) >= {PRUNED_AT_ONCE} FROM pruned"""
+_PRUNE = f"""DELETE FROM fencepost_kept WHERE serial BETWEEN $6 AND $7
+    AND ((serial, id) IN (SELECT * FROM unnest($4::bigint[], $5::bigint[]))) IS TRUE
+    AND ($1::text, $2::bigint, $3::bigint) = ({READ_OWNER} WHERE id = 1)"""
 _MARK = f"""UPDATE fencepost_outbox SET error = ($6::text[])[array_position($4::bigint[], id::bigint)]
     WHERE id = ANY({_LOCK_UNCHANGED}) RETURNING id, {_BLOCKER_HASH}"""
 _RENAME = f"""UPDATE fencepost_outbox SET operation_id = ($6::text[])[array_position($4::bigint[], id::bigint)],
@@ -224,12 +226,10 @@ _SURVEY = count_rows(_READY, "date_part('epoch', {due})", "date_part('epoch', cr
 
 
 @cache
-def _read(text: str, migrated: bool, query: str = _READ) -> str:
+def _read(text: str, query: str = _READ) -> str:
     texts = {name: text.format(name) for name in Row._fields}
-    added_texts = "".join(f", {texts[name]}" if migrated else ", NULL::text" for name in ADDED_COLUMNS)
-    return query.format(
-        **texts, due="not_before" if migrated else _NEVER, added=_ADDED if migrated else "", added_texts=added_texts
-    )
+    added_texts = "".join(f", {texts[name]}" for name in ADDED_COLUMNS)
+    return query.format(**texts, due="not_before", added=_ADDED, added_texts=added_texts)
 
 
 def _json(names: Collection[str]) -> str:
@@ -249,14 +249,14 @@ class PostgresTable:
         bounds = PostgresBounds(statement_ns=STATEMENT_TIMEOUT_S * 10**9)
         self._connection = SourceConnection(name, url, bounds=bounds, tls=tls or TlsFiles())
         self.poll_s = poll_s
-        self.stamp: Stamp | None = None
+        self.stamp = Stamp()
         self._notify = notify
         self._notified = asyncio.Event()
         self._idle: Session | None = None
         """The database session that holds the advisory lock which tells writers that the relay is idle."""
         self._quiet_reads = _IDLE_AFTER_READS
         """The number of consecutive reads that found no new row at all."""
-        self._migrated = self._has_endings = False
+        self._has_endings = False
         self.server = ""
         self._snapshot: str | None = None
         self._fingerprint = self._next_id = 0
@@ -268,6 +268,7 @@ class PostgresTable:
             return await create_tables(session, self._name, schema)
 
     async def sight(self, *, watch: bool) -> Sighting:
+        self._connection.mark_as_drill()
         return (await sight(self._connection, watch=watch))._replace(shows_users=True)
 
     async def reads(self) -> int | None:
@@ -305,16 +306,20 @@ class PostgresTable:
         return await self._rows(_UNREFUSED, after)
 
     async def _rows(self, query: str, *parameters: object) -> list[Row]:
-        [(migrated,)] = await self._connection.fetch(f"SELECT {_IS_MIGRATED}")
-        found = await self._connection.fetch(_read(await self._connection.text_format(), migrated, query), *parameters)
+        found = await self._connection.fetch(_read(await self._connection.text_format(), query), *parameters)
         return sorted(starmap(Row, await self._connection.decode(found)))
 
     async def _state(self, session: Session, lock: str = "") -> SourceState:
         await check_tables(session, self._name, self._connection.place)
         row = await session.fetchval(f"SELECT (SELECT to_json(s.*)::text FROM fencepost_source s {lock})")
-        has_columns, can_keep, has_endings = await session.fetchrow(_LAYOUT)
-        state = SourceState.of(row and json.loads(row), has_columns=has_columns, can_keep=can_keep)
-        return state._replace(can_keep_endings=state.can_keep and has_endings)
+        is_current, *layout = await session.fetchrow(_LAYOUT)
+        check_layout(self._name, is_current)
+        tables = list(zip(KEEPING_TABLES, *layout, strict=True))
+        return SourceState.of(
+            row and json.loads(row),
+            missing=tuple(name for name, exists, _ in tables if not exists),
+            ungranted=tuple(name for name, exists, may_use in tables if exists and not may_use),
+        )
 
     async def claim(self, owner: Owner, effects: Collection[str], compared: SourceState | None = None) -> None:
         self._owner = owner
@@ -323,7 +328,7 @@ class PostgresTable:
                 state = await self._state(session, "FOR UPDATE")
                 if compared not in (None, state):
                     raise TableChanged
-                self._migrated, self.server = await session.fetchrow(f"SELECT {_IS_MIGRATED}, {SERVER}")
+                self.server = await session.fetchval(f"SELECT {SERVER}")
                 await session.execute(SEIZE if compared and compared.owner else CLAIM, *owner)
                 self.stamp, compared = state.stamp, state._replace(owner=owner)
                 self._has_endings = state.can_keep_endings
@@ -334,16 +339,11 @@ class PostgresTable:
 
     async def read(self, skipped: Skipped) -> tuple[list[Row], bool]:
         self._notified.clear()
-        read = _read(await self._connection.text_format(), self._migrated)
+        read = _read(await self._connection.text_format())
         [result] = await self._connection.fetch(
             read, *_skip(skipped), self._snapshot, self._fingerprint, self._next_id, self.server
         )
-        self._snapshot, self._fingerprint, written, owner, serial, migrated, *doubts, more, found = result
-        # The table's columns have changed. Read again, or rows could be executed before their ``not_before`` time.
-        if migrated != self._migrated:
-            self._migrated = migrated
-            self.rewind()
-            return await self.read(skipped)
+        self._snapshot, self._fingerprint, written, owner, serial, *doubts, more, found = result
         await self._verify(*doubts)
         if written and not self._quiet_reads and self._idle is not None:
             self._idle = None
@@ -396,7 +396,7 @@ class PostgresTable:
             ids, versions = [row.id for row in rows], [row.version for row in rows]
             return await self._connection.fetch(sql, *self._owner, ids, versions, *more)
 
-        if stamp and self.stamp:
+        if stamp:
             if not (found := await change(_KEEP if keep else _STAMP, done, self.stamp.serial, *stamp[:4], self.server)):
                 raise TableChanged
             [(deleted, locked, *stored)] = found
@@ -421,7 +421,7 @@ class PostgresTable:
         check_serial(self.stamp, found[0][0] if found else None)
 
     async def kept(self, since: int, offered: Collection[int], after: Kept | None) -> list[Kept]:
-        query = _read(await self._connection.text_format(), True, _KEPT)
+        query = _read(await self._connection.text_format(), _KEPT)
         position = (after.row.id, after.serial) if after else (None, 0)
         found = await self._connection.fetch(query, *_skip(Skipped()), since, list(offered), *position)
         return [Kept(Row(*each[:-2]), *each[-2:]) for each in await self._connection.decode(found)]
@@ -434,11 +434,20 @@ class PostgresTable:
     async def endings(self, after: int) -> Sequence[Sequence[Any]]:
         return list(await self._connection.fetch(ENDINGS, after)) if self._has_endings else []
 
-    async def prune(self, before: int) -> bool:
-        [(more,)] = await self._connection.fetch(_PRUNE, before)
-        if more or not self._has_endings:
-            return bool(more)
-        # Endings go last, so that a restore finds no row whose ending has been pruned.
+    async def count_kept(self, since: int) -> int:
+        [(count,)] = await self._connection.fetch(COUNT_KEPT, since)
+        return int(count)
+
+    async def kept_before(self, before: int, after: tuple[int, int]) -> Sequence[Sequence[Any]]:
+        query = KEPT_BEFORE.format((await self._connection.text_format()).format("operation_id"))
+        return await self._connection.decode(await self._connection.fetch(query, before, *after))
+
+    async def prune_rows(self, rows: Sequence[tuple[int, int]]) -> bool:
+        serials, ids = map(list, zip(*rows, strict=True))
+        await self._connection.fetch(_PRUNE, *self._owner, serials, ids, serials[0], serials[-1])
+        return True
+
+    async def prune_endings(self, before: int) -> bool:
         return len(await self._connection.fetch(f"{PRUNE_ENDINGS} RETURNING 1", before)) >= PRUNED_AT_ONCE
 
     async def wait(self, empty_reads: int) -> None:
@@ -458,9 +467,9 @@ class PostgresTable:
         self._notified.set()
 
     async def survey(self, skipped: Skipped, now_ns: int) -> Survey:
-        [(migrated, *doubts)] = await self._connection.fetch(f"SELECT {_IS_MIGRATED}, {_DOUBTS}")
+        [doubts] = await self._connection.fetch(f"SELECT {_DOUBTS}")
         await self._verify(*doubts)
-        query = _SURVEY.format(due="not_before" if migrated else _NEVER)
+        query = _SURVEY.format(due="not_before")
         [counts] = await self._connection.fetch(query, *_skip(skipped), now_ns / 1e9)
         listing = read_refused(await self._connection.text_format())
         shown = await self._connection.decode(await self._connection.fetch(listing)) if counts[2] else []

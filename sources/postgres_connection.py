@@ -64,7 +64,7 @@ class SourceConnection(PostgresConnection):
         """Turn the columns selected with :meth:`text_format` into text. Bad bytes become lone surrogates."""
         if self._encoding == "UTF8":
             return rows
-        if self._encoding == "SQL_ASCII":  # This encoding stores arbitrary bytes, which the server cannot convert.
+        if self._encoding == "SQL_ASCII":  # Decode here, because the server cannot convert these arbitrary bytes.
             return [[decode_text(cell) if type(cell) is bytes else cell for cell in row] for row in rows]
         stored = {cell for row in rows for cell in row if type(cell) is bytes}
         texts = {cell: cell.decode("ascii", "surrogateescape") for cell in stored}

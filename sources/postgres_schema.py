@@ -22,7 +22,7 @@ from .table import (
 
 IDLE_LOCK = "1718644591, 'fencepost_outbox'::regclass::oid::integer"
 _CREATION_LOCK = "1718644591, 0"
-"""Processes may create the tables at the same time, and IF NOT EXISTS is not safe against races."""
+"""Processes take this lock to create the tables, because IF NOT EXISTS is not safe against races."""
 
 _KEPT_TABLE = """\
 CREATE TABLE IF NOT EXISTS fencepost_kept (
@@ -86,7 +86,7 @@ HAS_STAMP = f"""(SELECT count(*) = {len(STAMP_TYPES)} FROM pg_attribute
     WHERE attrelid = to_regclass('fencepost_source') AND attname IN {tuple(STAMP_TYPES)})"""
 _IS_BESIDE_OUTBOX = """coalesce((SELECT relnamespace FROM pg_class WHERE oid = to_regclass('{}'))
     = (SELECT relnamespace FROM pg_class WHERE oid = to_regclass('fencepost_outbox')), false)"""
-"""A table in a later schema of the search path would be that of another source."""
+"""Only a table in the outbox's schema counts. One later in the search path would belong to another source."""
 HAS_KEPT, HAS_ENDINGS = map(_IS_BESIDE_OUTBOX.format, ("fencepost_kept", "fencepost_endings"))
 
 
@@ -101,7 +101,7 @@ END;"""
 
 _LACKS_TRIGGER = f"""to_regclass('{{0}}') IS NOT NULL
     AND NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = to_regclass('{{0}}') AND tgname = '{TRIGGER}')"""
-# If row security keeps a role out of fencepost_kept, the copy of its grant must not let it into the new table.
+# Row security is copied with the grants, so that a role that it keeps out of fencepost_kept is kept out here too.
 _ADD_ENDINGS = f"""{_ENDINGS_TABLE}
 FOR copied IN SELECT 'GRANT ' || privilege_type || ' ON fencepost_endings TO '
         || CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END
@@ -166,7 +166,7 @@ async def create_tables(session: Session, source: str, schema: str) -> Location:
         await session.execute(SCHEMA)  # Run only when needed: even IF NOT EXISTS takes a lock that blocks writers.
     if migrate := needs_migration(source, await session.fetch(POSTGRES_ADDED)):
         await session.execute(MIGRATION)
-    # Older tables work as they are, so a role that may not change them must still be able to start.
+    # The tables of 0.5.0 and later work as they are, so a role that may not change them must still be able to start.
     if await session.fetchval(_MAY_MIGRATE):
         await session.execute(
             "SELECT set_config('search_path', $1 || ',' || current_setting('search_path'), true)", target

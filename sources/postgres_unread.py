@@ -12,7 +12,7 @@ from .table import Owner
 SCHEMAS_MAX = 100
 """One search looks at this many schemas. A database may have one for each of thousands of tenants."""
 UNREAD_AFTER_S = 5
-"""A table's own node gets this long to claim it."""
+"""Another table is reported only once its first row is this old, so that its own node has time to claim it."""
 
 _OTHER_SCHEMAS = f"""SELECT o.relnamespace::regnamespace::text FROM pg_class o JOIN pg_class s USING (relnamespace)
     WHERE o.relname = 'fencepost_outbox' AND s.relname = 'fencepost_source' AND o.relkind IN ('r', 'p')
@@ -26,7 +26,7 @@ _IS_UNREAD = f"""SELECT 1 FROM (SELECT created_at FROM {{0}}.fencepost_outbox OR
 
 
 async def unread_tables(connection: SourceConnection, owner: Owner) -> list[str]:
-    """A table counts as read if another cluster has claimed it, or another source of this leader."""
+    """List the unread tables. One that another cluster or another source of this leader has claimed counts as read."""
     return [
         f"{schema}.fencepost_outbox"
         for (schema,) in await connection.fetch(_OTHER_SCHEMAS)

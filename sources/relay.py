@@ -15,6 +15,7 @@ from typing import Any, TypeVar
 
 from ..base.errors import Busy, CommandInvalid, FencepostError, NotFound
 from ..base.logs import get_logger
+from ..base.redaction import code_in, redacted
 from ..outbox.state.codec import Command, encode
 from ..outbox.state.loss_table import EFFECT_LOST
 from ..outbox.status import Exposure
@@ -46,8 +47,8 @@ class RelayProgress:
 
     state: str = "waiting"
     last_error: str = ""
-    failure: tuple[str, str] = ("", "")
-    """The last error, and its remedy."""
+    failure: tuple[str, str, str] = ("", "", "")
+    """The last error, its redacted form, and the remedy."""
     reads: int = 0
     relayed: int = 0
     errors: int = 0
@@ -100,9 +101,9 @@ class Relay:
         self.stop: Future[None] = Future()
         """Cancelling this future, on any thread, stops the relay."""
         self._passes, self._sweeps = Pace(3), Pace(10)
-        """A pass over the table costs as much as its slowest read."""
+        """These space out the passes over the table and the sweeps. The cost of a pass is that of its slowest read."""
         self._unmarked: set[str] = set()
-        """Lanes that wait for the next pass, because of a row that the table does not show as refused."""
+        """The lanes that reads skip until the next pass, because a row blocks them that has no error in the table."""
         self._undeleted: set[tuple[int, Hashable]] = set()
         """Rows that were committed to the log but could not be deleted from the table.
 
@@ -151,7 +152,7 @@ class Relay:
 
     async def _relay(self) -> None:
         if self._table.server:
-            self._cancellations.read_ns = 0  # The next server may have cancellations that the last one lacked.
+            self._cancellations.read_ns = 0  # Scheduled commands wait again: a new server may have other cancellations.
         await self.exchange.begin(self._table, self._owner, self._effects)
         self._cancellations.late.offered.update(self.exchange.offered)
         await self._compare_clocks()
@@ -171,7 +172,7 @@ class Relay:
             if self.progress.state != "active":
                 self.progress.state, self.progress.last_error = "active", ""
                 _LOG.info("source_active", source=self._name)
-            # A pause that has ended may begin again, once this pass has got beyond the rows that stay in the table.
+            # A pause may end only to begin again, so report its end only once this pass has taken a row or finished.
             if window.paused or advanced or not more:
                 self.progress.holding = window.paused.copy()
             if (postponing := window.postponing) or advanced or not more:
@@ -229,7 +230,8 @@ class Relay:
         self._undeleted.update(row[:2] for row in outcome.committed)
         self._effect_lost -= {row.id for row in outcome.committed}
         self._effect_lost |= {row.id for row, error in outcome.refused if error.startswith(EFFECT_LOST)}
-        if is_noted and len(outcome.committed) < len(others):  # A restore would put the rest in doubt too.
+        # Withdraw the rows that were not committed, or a restore would treat them as possibly executed.
+        if is_noted and len(outcome.committed) < len(others):
             await self._table.offer(self._in_log(), insist=False)
         done, time = [row for row in rows if row[:2] in self._undeleted], asyncio.get_running_loop().time
         gathered_at = time() + min((len(rows) + 1) * _GATHER_PER_ROW_S, _GATHER_MAX_S, self._table.poll_s)
@@ -276,13 +278,13 @@ class Relay:
         rows = [row for row in rows if not withdraws(row)]
         if not any(row.lane for row in cancelled):
             return rows
-        if await self._submit([], False) is None:  # A halted cluster must not take these rows either.
+        if await self._submit([], False) is None:  # Wait out any halt, because these rows must not be taken during one.
             return []
         lacking, _ = await self._take_cancelled(cancelled)
         if lacking is None:
             self._rewind()
             return None
-        # These rows are locked, need a higher feature level, or will be refused. The rows behind them wait.
+        # The log lacks these rows because they are locked or will be refused, so the rows behind them must wait.
         first = {qualified(row.resource, row.lane): row.id for row in reversed(lacking) if row.lane}
         self._unmarked.update(first)
         return [row for row in rows if row.id <= first.get(qualified(row.resource, row.lane), row.id)]
@@ -296,7 +298,7 @@ class Relay:
         if renamed and await self._table.rename([(row, name, None) for row, name in renamed.items()]):
             self._rewind()
             return None
-        # These rows are locked. Their lanes wait for the next pass.
+        # The rows could not be renamed because they are locked, so their lanes wait for the next pass.
         self._stranded |= bool(renamed)
         self._unmarked |= (lanes := {qualified(row.resource, row.lane) for row in renamed if row.lane})
         left_out = {*repeats, *renamed}
@@ -306,7 +308,7 @@ class Relay:
         """Deliver every cancellation that had committed when ``rows`` were read, before any of them is submitted."""
         requests = [row for row in rows if row.is_cancellation]
         found: list[Sequence[Any]] = [(row.id, row.operation_id, None) for row in requests]
-        # A read that has reached the end of the table has seen all new cancellations. Any other may have missed some.
+        # A read that stopped before the end of the table may have missed cancellations, so search for them separately.
         again, self._search_all = self._search_all, False
         if again:
             self._delivered.clear()
@@ -316,7 +318,7 @@ class Relay:
         if found or (again and self._cancellations.notes) or self._cancellations.awaited_since is not None:
             await self._on_node(self._cancellations.deliver, found, requests, read_ns, again)
         else:
-            self._cancellations.read_ns = read_ns  # Nothing waits for it, so the node's loop need not be woken.
+            self._cancellations.read_ns = read_ns  # Nothing waits for this read, so the node's loop is not woken.
 
     async def sweep(self) -> None:
         """Delete the rows of cancelled commands once the log has them, and then their cancellations."""
@@ -354,7 +356,14 @@ class Relay:
     def _report(self, refused: Sequence[tuple[Row, str]]) -> None:
         self.progress.errors += len(refused)
         for row, error in refused[:1]:
-            _LOG.warning("rows_refused", source=self._name, rows=len(refused), first=row.id, error=error)
+            _LOG.warning(
+                "rows_refused",
+                source=self._name,
+                rows=len(refused),
+                first=row.id,
+                error=code_in(error),
+                next_step="fencepost status",
+            )
 
     async def _take_cancelled(self, rows: list[Row]) -> tuple[list[Row] | None, set[str]]:
         """Enter these rows' commands in the log, cancelled, and delete the rows.
@@ -367,14 +376,14 @@ class Relay:
             with suppress(CommandInvalid):
                 if row[:2] not in self._undeleted:
                     commands[row] = command_of(row)
-            # An invalid row gets no record, but it has to go: a repair would make it run.
+            # An invalid row cannot enter the log. Delete it anyway, or it would run once somebody repaired it.
             if row not in commands and row.operation_id in cancellations.notes:
                 done.append(row)
         valid, unrenamed = set(commands), await self._rename_cancelled(commands)
-        entered, waiting = await self._on_node(cancellations.enter, commands, self.exchange.receipts(self._table))
+        entered = await self._on_node(cancellations.enter, commands, self.exchange.receipts(self._table))
         has_new_ids = any(row.operation_id not in unrenamed for row in valid.difference(commands))
         lacking = None if has_new_ids else sorted(valid.difference(entered))
-        return lacking, unrenamed | waiting | await self._delete(done + entered)
+        return lacking, unrenamed | await self._delete(done + entered)
 
     async def _rename_cancelled(self, commands: dict[Row, Command]) -> set[str]:
         """Take out the new rows that have the ids of lost ones. Returns the ids of those that could not be renamed.
@@ -385,7 +394,7 @@ class Relay:
         _, renamed = await self._reused.sort([row for row in commands if row.operation_id in notes], notes)
         if not renamed:
             return set()
-        self._search_all = True  # Also after a failure, which may have left the marks.
+        self._search_all = True  # Set this first, because a rename that raises may still have marked the rows.
         done = await self._table.rename([(row, name, marked(notes[row.operation_id])) for row, name in renamed.items()])
         self._stranded = True
         for row in renamed:
@@ -397,7 +406,7 @@ class Relay:
         stamp = await self.exchange.issue(self._table, len(rows)) if rows else None
         deleted = await self.exchange.settle(self._table, rows, [], stamp)
         self._delivered -= deleted
-        # Reads may have passed rows that were waiting for these.
+        # Reads may have skipped the rows behind these in their lanes, so start another pass.
         self._stranded |= any(row.lane for row in rows if row.id in deleted)
         return {row.operation_id for row in rows if row.id not in deleted}
 
@@ -413,7 +422,7 @@ class Relay:
             if not await table.settle([], [(valid[-1][0], marked(note))]):
                 raise Busy(f"the row of {operation_id!r} is locked or has just changed", next_step="retry")
         finally:
-            self._search_all, self._sweep_at = True, 0  # Also after a failure, which may have left the mark.
+            self._search_all, self._sweep_at = True, 0  # Search even after a failure, as the mark may be stored.
             self._table.wake()
             await table.close()
         knows, notes = self._submitter.knows, self._cancellations.notes
@@ -434,7 +443,7 @@ class Relay:
         try:
             command = command_of(row)
         except CommandInvalid as error:
-            # The error's traceback leads to the batch, which would hold the error until the garbage collector runs.
+            # Return a copy without the traceback, which would form a cycle with the batch and delay freeing it.
             return CommandInvalid(error.message)
         if qualified(row.resource, row.effect) not in self._effects:
             return NotFound(f"the leader has no resource {row.resource!r} with an effect {row.effect!r}")
@@ -448,10 +457,10 @@ class Relay:
     async def _survey(self) -> None:
         """Periodically count the rows, and detect ready rows that reads skipped, such as locked or edited ones."""
         time, pace = asyncio.get_running_loop().time, Pace(10)
-        search_at = time() + SURVEY_S  # The other sources of this leader claim their tables meanwhile.
+        search_at = time() + SURVEY_S  # Wait first, so that this leader's other sources can claim their tables.
         while not self.stop.cancelled():
             started, before, survey = time(), self.progress.survey, None
-            # A pause may end and begin again in every pass. Its rows are not ready in between.
+            # Also skip the rows whose pause has just ended. It may begin again, and they would look like missed rows.
             skipped = self._skipped._replace(
                 paused=list(dict.fromkeys([*self._skipped.paused, *self.progress.holding]))
             )
@@ -460,13 +469,13 @@ class Relay:
                 survey = await self._survey_table.survey(skipped, now_ns)
                 self.progress.count_failures = 0
             except Exception as error:  # No failure of a source may stop this task.
-                self.progress.count_error = _text_of(error, self._name)
-                is_outage = self.progress.state != "active"  # The relay's main loop reports that.
+                self.progress.count_error = _redacted(error, self._name)
+                is_outage = self.progress.state != "active"  # The main loop reports outages, so none counts here.
                 self.progress.count_failures = 0 if is_outage else self.progress.count_failures + 1
             self.progress.survey, self.progress.counting_since_ns = survey, 0
             if survey and time() >= search_at:
                 search_at = time() + UNREAD_SEARCH_S
-                with suppress(Exception):  # A fault of somebody else's table says nothing about this source.
+                with suppress(Exception):  # A fault in somebody else's table must not be reported for this source.
                     self.progress.exposures = await self._survey_table.exposures()
                     self.progress.unread_tables = await self._survey_table.unread_tables(self._owner)
             if survey and before and survey.first_ready is not None and survey.first_ready == before.first_ready:
@@ -481,11 +490,16 @@ class Relay:
     def _failed(self, error: Exception) -> None:
         message, remedy = _text_of(error, self._name), error.next_step if isinstance(error, FencepostError) else ""
         text = f"{message}; {remedy}".removesuffix("; ")
-        self.progress.failure = (message, remedy or "check the database and the source's settings")
+        brief = _redacted(error, self._name)
+        self.progress.failure = (message, brief, remedy or "check the database and the source's settings")
         if text != self.progress.last_error:
-            _LOG.warning("source_unavailable", source=self._name, error=text)
+            _LOG.warning("source_unavailable", source=self._name, error=f"{brief}; {remedy}".removesuffix("; "))
         self.progress.state, self.progress.last_error = "unavailable", text
         self.progress.errors += 1
+
+
+def _redacted(error: Exception, source: str) -> str:
+    return redacted(error).removeprefix(f"source {source!r}: ")
 
 
 def _text_of(error: Exception, source: str) -> str:

@@ -1,4 +1,4 @@
-"""Keeps a restore from repeating follow-ups in backups and clusters below feature level 8, where it changes their ids.
+"""Keeps a restore from repeating follow-ups in backups below feature level 8, where it changes their ids.
 
 A follow-up with a positional id (see ``outbox/state/follow_up_ids.py``) gets a new one when its command ends again, so
 its resource cannot recognise the repeat. With ``keep_rows``, four measures make up for that:
@@ -20,12 +20,12 @@ from collections.abc import Callable, Collection, Mapping
 
 from msgspec.structs import replace
 
-from ..base.levels import STABLE_IDS_LEVEL
+from ..base.levels import FORGOTTEN_IDS_LEVEL
 from ..base.token import FIRST_INCARNATION, FencingToken
 from ..outbox.capabilities import Success, capabilities
 from ..outbox.dispatch.calls.batch import attempt_of, checked_answer, in_parts
 from ..outbox.dispatch.calls.timeouts import ANSWER_TIMEOUT_S, bounded
-from ..outbox.resource import Attempt, Found, Resource, is_queryable
+from ..outbox.resource import Attempt, QueryStatus, Resource, is_queryable
 from ..outbox.state.codec import OMITTED_RESULT, TIME_NS_MAX, Dispatch, DispatchRow, OutboxEntry, Outcome, OutcomeRow
 from ..outbox.state.command_state import CommandState
 from ..outbox.state.follow_up_ids import incarnation_of, is_stable_id
@@ -36,7 +36,7 @@ from ..outbox.state.state import OutboxState
 from ..outbox.state.transitions import AttemptVerdict
 from .agreement.events import LogState, Refuse, Why, source_key
 from .agreement.step import is_behind
-from .ending_rows import Ending, superseded_follow_up, unfinished_follow_up
+from .ending_rows import KeptEnding, superseded_follow_up, unfinished_follow_up
 
 HOLD_S = 2.0
 """How long follow-ups wait for a source that stores no ending, and does not fail either."""
@@ -48,12 +48,11 @@ PAGE = 256
 def may_be_renamed(machine: OutboxState, level_index: int) -> bool:
     """Whether a restore may give this log's new follow-ups other ids.
 
-    That is so below feature level 8. It stays so for one retention period after the level was raised at the index
-    ``level_index``, because an older backup, which still has the lower level, may be restored. The first round can be
-    very short, so that period has certainly passed only when the second round has ended.
+    That is so for one retention period after the level was raised to 8 at ``level_index``, because a backup from before
+    then may be restored. At level 8, this waits for the end of the second round, as the first can be very short.
     """
-    if machine.level < STABLE_IDS_LEVEL:
-        return True
+    if machine.level >= FORGOTTEN_IDS_LEVEL:
+        return machine.stable_ids_ns > 0 and machine.forgotten_ids.last_ns <= machine.stable_ids_ns
     return bool(machine.incarnations) and machine.incarnations[0][0] < level_index and machine.rounds.current < 2
 
 
@@ -90,23 +89,28 @@ class WaitForEndings:
 
 
 class RenamedFollowUps:
-    """``latest`` has the latest kept ending of each id."""
+    """Finds the endings of the follow-ups that a restore renames. ``latest`` has the latest kept ending of each id."""
 
-    def __init__(self, machine: OutboxState, latest: Mapping[str, Ending]) -> None:
+    def __init__(self, machine: OutboxState, latest: Mapping[str, KeptEnding]) -> None:
         self._machine, self._latest = machine, latest
         self._earlier_ids: dict[str, str] = {}
         """The ids that follow-ups had before an earlier restore, which may not have stored all endings again."""
 
-    def note(self, older: Ending, newer: Ending) -> None:
-        """Call this with two kept endings of one command."""
+    def note(self, older: KeptEnding, newer: KeptEnding) -> None:
+        """Given two kept endings of one command, remember the old id if a restore has renamed its follow-up."""
         if older.follow_up and newer.follow_up and older.follow_up != newer.follow_up:
             is_same = (older.state, older.reported) == (newer.state, newer.reported)
             if is_same and older.incarnation < newer.incarnation:
                 self._earlier_ids[newer.follow_up] = older.follow_up
 
     def ending_for(
-        self, command: CommandRecord, reported: CommandState, origin: CommandRecord | None, ending: Ending, name: str
-    ) -> Ending | None:
+        self,
+        command: CommandRecord,
+        reported: CommandState,
+        origin: CommandRecord | None,
+        ending: KeptEnding,
+        name: str,
+    ) -> KeptEnding | None:
         """The latest state of a follow-up's predecessor. Its ``id`` lists the ids that the follow-up has had.
 
         ``ending`` is the kept ending of the command ``origin``, and ``name`` is the follow-up of that ending.
@@ -116,19 +120,19 @@ class RenamedFollowUps:
             return self._of_copy(command, reported, origin, ending, name) if origin and is_new else None
         if is_new and reported is ending.reported:
             names = [name]
-            # Restores that alternate between two logs rename a follow-up back and forth.
+            # Stop at an id that is already listed, because restores that alternate between two logs make a cycle.
             while names[-1] not in self._latest and self._earlier_ids.get(names[-1], name) not in names:
                 names.append(self._earlier_ids[names[-1]])
             return replace(self._latest.get(names[-1]) or unfinished_follow_up(ending), id=" ".join(names))
         return superseded_follow_up(ending, origin)
 
     def _of_copy(
-        self, command: CommandRecord, reported: CommandState, origin: CommandRecord, ending: Ending, name: str
-    ) -> Ending | None:
-        """For a follow-up that this log had before a restored copy gave its command the follow-up ``name``.
+        self, command: CommandRecord, reported: CommandState, origin: CommandRecord, ending: KeptEnding, name: str
+    ) -> KeptEnding | None:
+        """The ending for a follow-up that this log had before a restored copy gave its command the follow-up ``name``.
 
-        The other log may have had both, so that ``name`` reports a later ending. It would then have finished this one
-        first. So only a success of ``name`` counts, and only for a follow-up that has not failed.
+        The copy may have had both follow-ups, with ``name`` reporting a later ending. It would then have finished this
+        one first. So only a success of ``name`` counts, and only for a follow-up that has not failed.
         """
         own, theirs = self._latest.get(command.operation_id), self._latest.get(name)
         is_later = ending.incarnation > (own.incarnation if own else incarnation_of(self._machine, command))
@@ -153,7 +157,7 @@ def note_predecessors(command: CommandRecord, ids: list[str], token: FencingToke
 
 
 class Predecessors:
-    """Serves one claim. :meth:`look_up` runs on the resources' loop."""
+    """Looks in a newly claimed resource's ledger for the old ids of follow-ups. ``look_up`` runs on its loop."""
 
     def __init__(self, state: OutboxState, resource: Resource, token: FencingToken) -> None:
         self._resource = resource
@@ -174,18 +178,18 @@ class Predecessors:
             async with bounded(ANSWER_TIMEOUT_S, f"the ledger of resource {self._resource.name!r}"):
                 answers = await resource._look_up_successes(successes)
             for (index, attempt), found in zip(page, answers, strict=True):
-                if found is Found.APPLIED:
+                if found is QueryStatus.APPLIED:
                     result = await self._result_of(attempt)
                     applied.append(OutcomeRow(index, attempt.number, AttemptVerdict.SUCCEEDED, result, "", 0))
         return [Outcome(self._resource.name, FencingToken(0, 0), rows) for rows in in_parts(applied) if rows]
 
     async def _result_of(self, attempt: Attempt) -> bytes:
-        """A ledger tells the result only if the payload is the same. It differs for the follow-up of a follow-up."""
+        """The stored result, or ``OMITTED_RESULT`` if the payload differs, as it does for a follow-up's follow-up."""
         if not is_queryable(resource := self._resource):
             return OMITTED_RESULT
         async with bounded(ANSWER_TIMEOUT_S, f"resource {resource.name!r} to a query"):
             answer = checked_answer(resource.name, await resource.query(attempt))
-        return answer.result if answer.found is Found.APPLIED else OMITTED_RESULT
+        return answer.result if answer.found is QueryStatus.APPLIED else OMITTED_RESULT
 
 
 def held_for_copy(

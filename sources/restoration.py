@@ -14,21 +14,20 @@ from itertools import chain
 from typing import NamedTuple, TypeVar
 
 from ..base.errors import NotLeader
-from ..base.levels import ENDINGS_LEVEL, ENQUEUED_LEVEL, RECEIPTS_LEVEL, STAMPS_LEVEL
+from ..base.levels import LOST_ENDINGS_LEVEL
 from ..outbox.dispatch.proposing import propose
 from ..outbox.dispatch.sources import Leadership
-from ..outbox.state.codec import Enqueued, Losses, OutboxEntry, Tick
-from ..outbox.state.command_state import CommandState
+from ..outbox.state.codec import Losses, OutboxEntry, Tick
 from ..outbox.state.follow_up_ids import incarnation_of
 from ..outbox.state.loss_table import LossStatus, Lost
 from ..outbox.state.machine import OutboxMachine
 from ..outbox.state.on_end import is_follow_up_id
-from ..outbox.state.record import FINAL, TERMINAL, CommandRecord
+from ..outbox.state.record import FINAL, CommandRecord
 from ..raft.node.loop import RaftLoop
 from .agreement.gate import AgreementGate
 from .cancellations import PROPOSED_AT_ONCE, Cancellations
-from .ending_entries import abandon, cancel_unapplied, entries_for, joined, success
-from .ending_rows import Ending
+from .ending_entries import abandon, cancel_unapplied, entries_for, joined
+from .ending_rows import KeptEnding
 from .kept_endings import KeptEndings, report_in
 from .rows import notes_of
 from .table import Kept
@@ -74,7 +73,7 @@ class Restoration:
         self._unmarked = deque[Collection[str]]()
         self.endings = KeptEndings(machine, self._written_ns)
         self.forgotten: set[str] = set()
-        """The commands that an interrupted restoration has ended, and of which only a follow-up is left."""
+        """The ids not to enter again: an interrupted restoration ended them, and only a follow-up is left."""
 
     async def begin(self) -> None:
         await self._await_follow_ups()
@@ -84,11 +83,11 @@ class Restoration:
                 if incarnation_of(self._machine, command) == self._tenure.token.incarnation:
                     self.forgotten.add(report.command_id)
 
-    async def add(self, endings: list[Ending]) -> None:
+    async def add(self, endings: list[KeptEnding]) -> None:
         self.endings.add(endings)
 
     async def entered(self, source: str, reading: Reading) -> None:
-        """Wait for the other sources' rows. The log then shows which successes are needed."""
+        """Wait for all sources' rows, because only then does the log show which successes are needed."""
         self._readings[source] = reading
         self._gate.entered.add(source)
         self.endings.wanted.update(name for name, _ in reading.refused.values())
@@ -115,15 +114,22 @@ class Restoration:
         for name, each in readings.items():
             notes |= await self._end_if_never_due(name, each)
         ended, count = set[int](), -1
-        while count < (count := len(ended)):  # Each round can create the follow-ups of follow-ups.
+        while count < (count := len(ended)):  # Repeat, because ending a follow-up can create another.
             await cancellations.repeat(notes)
             await self._await_follow_ups()
             notes = await self._end(self._endings_of_follow_ups(ended))
+        if self._machine.level >= LOST_ENDINGS_LEVEL:
+            await self._record_lost_endings()
         for each in readings.values():
             each.is_applied = True
 
-    async def _own_endings(self) -> AsyncIterator[tuple[CommandRecord, Ending]]:
-        """The unfinished commands go in the order of their lanes, and so do their follow-ups."""
+    async def _record_lost_endings(self) -> None:
+        lost = [each async for name in self._paced(list(self.endings.eventful)) if (each := self.endings.lost(name))]
+        for first in range(0, len(lost), PROPOSED_AT_ONCE):
+            await self.commit(*lost[first : first + PROPOSED_AT_ONCE])
+
+    async def _own_endings(self) -> AsyncIterator[tuple[CommandRecord, KeptEnding]]:
+        """Yield each command with its ending. Unfinished ones come in lane order, so that their follow-ups do too."""
         machine, others = self._machine, dict(self.endings.eventful)
         async for command in self._paced(self._unfinished()):
             others.pop(command.operation_id, None)
@@ -133,7 +139,7 @@ class Restoration:
             if (ended := machine.commands.get(name)) and (ending := self.endings.own(ended)):
                 yield ended, ending
 
-    async def _endings_of_follow_ups(self, ended: set[int]) -> AsyncIterator[tuple[CommandRecord, Ending]]:
+    async def _endings_of_follow_ups(self, ended: set[int]) -> AsyncIterator[tuple[CommandRecord, KeptEnding]]:
         """``ended`` collects the indexes of the follow-ups that were yielded."""
         async for command in self._paced(self._unfinished()):
             is_new = command.index not in ended and is_follow_up_id(command.operation_id)
@@ -160,26 +166,19 @@ class Restoration:
         await self.commit()
         machine, now_ns = self._machine, self._machine.cluster_time_ns
         while (first := next(iter(machine.index_queue.values()), None)) and first.time_ns <= now_ns:
-            if isinstance(first, Enqueued) and machine.level < ENQUEUED_LEVEL:
-                return  # The queue stands still until the level is raised.
             await self.commit()
 
-    async def _end(self, endings: AsyncIterator[tuple[CommandRecord, Ending]]) -> dict[str, str]:
+    async def _end(self, endings: AsyncIterator[tuple[CommandRecord, KeptEnding]]) -> dict[str, str]:
         """Give each command its ending. Returns notes for the commands that are still to be cancelled."""
-        machine, notes, entries, token = self._machine, dict[str, str](), list[OutboxEntry](), self._tenure.token
+        notes, entries, token = dict[str, str](), list[OutboxEntry](), self._tenure.token
         async for command, ending in endings:
             name = command.operation_id
             if ending.cancel:
                 notes[name] = "cancelled before the restore"
-            if ending.abandoned_in and machine.level >= RECEIPTS_LEVEL:
+            if ending.abandoned_in:
                 entries += abandon(ending, command, token)
-            if machine.level >= ENDINGS_LEVEL:
-                entries += entries_for(ending, command, token)
-            elif ending.state is CommandState.SUCCEEDED:
-                entries += [] if command.state in FINAL else [success(ending, command)]
-            elif ending.state in TERMINAL:
-                notes[name] = f"it was {ending.state} before the restore"
-            if ending.effect_lost and machine.level >= RECEIPTS_LEVEL:
+            entries += entries_for(ending, command, token)
+            if ending.effect_lost:
                 entries.append(Losses(Lost.EFFECT, command.resource, LossStatus.OPEN, [name]))
             if len(entries) >= PROPOSED_AT_ONCE:
                 await self.commit(*joined(entries))
@@ -195,7 +194,7 @@ class Restoration:
         cancels = [each for each in reading.cancels.values() if self._follows_its_command(each, reading)]
         notes = notes_of(source, [(each.row.id, each.row.operation_id, each.error) for each in cancels])
         entries: list[OutboxEntry] = []
-        for name, note in notes.items() if self._machine.level >= STAMPS_LEVEL else ():
+        for name, note in notes.items():
             command, serial = self._machine.by_id.get(name), reading.cancels[name].serial
             all_taken = all(row.serial <= serial for _, row in self._rows(name))
             if command and all_taken and not command.attempt and serial < command.not_before_ns:
@@ -210,7 +209,7 @@ class Restoration:
         if not rows or not command:
             return True
         if command.term < self._tenure.token.term and command.submitted_ns <= cancel.serial:
-            return True  # The backup has the command, and its rows are repeats.
+            return True  # The command came from the backup and precedes this cancellation, so the cancellation applies.
         return any(
             row.serial <= cancel.serial
             or (row.id <= cancel.row.id if origin is reading else row.created_s <= cancel.row.created_s)
@@ -225,9 +224,9 @@ class Restoration:
         return max((max(int(row.created_s * 1e9), 1) for row in taken), default=0)
 
     async def mark(self, operation_ids: Collection[str]) -> None:
-        """The earlier incarnation may have executed these commands, which come from kept rows.
+        """Note that the earlier incarnation may have executed these commands, which come from kept rows.
 
-        The log records that once the endings are applied. A mark now could report a finished command as in doubt.
+        They are marked only after the endings are applied, or a finished command could be reported as in doubt.
         """
         self._unmarked.append(operation_ids)
 

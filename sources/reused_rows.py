@@ -35,7 +35,7 @@ class ReusedRows:
         self._tenure = tenure
 
     async def sort(self, rows: Sequence[Row], cancelled: Collection[str] = ()) -> Sorted:
-        """Runs on the relay's thread. Rows are rarely lost, so most batches need no turn of the node's loop."""
+        """Pick out the repeats and the rows to rename. Runs on the relay's thread, and seldom needs the node."""
         lost = self._machine.losses.by_id[Lost.ROW]
         reused = [row for row in rows if row.operation_id in lost or redone_index(row.metadata)]
         if not reused:
@@ -45,7 +45,7 @@ class ReusedRows:
     async def _sort(self, rows: Sequence[Row], cancelled: Collection[str]) -> Sorted:
         result, found = Sorted([], {}), list[Action]()
         for row in rows:
-            await asyncio.sleep(0)  # One turn of the event loop reads the archive at most once.
+            await asyncio.sleep(0)  # Yield, so that a turn of the loop reads the archive at most once.
             if (command := self._machine.commands.get(name := row.operation_id)) is None:
                 continue
             with suppress(CommandInvalid):

@@ -32,15 +32,18 @@ class SourceSettings(ABC):
     name: str
     poll_ns: int = setting("poll", DURATION, "the longest pause between reads of the table", default=SECOND // 10)
     wait_for_cancellations: bool = setting(
-        "wait_for_cancellations", BOOL, "hold scheduled commands for as long as the table cannot be read", default=False
+        "wait_for_cancellations", BOOL, "hold scheduled commands for as long as the table cannot be read", default=True
     )
     keep_ns: int = setting(
-        "keep_rows", PAUSE, "how long taken rows stay in fencepost_kept, for a restore to read", default=0
+        "keep_rows",
+        PAUSE,
+        "how long finished commands stay in the database, for a restore to read; 0s keeps no command there",
+        default=7 * 86_400 * SECOND,
     )
 
     @abstractmethod
     def connector(self, environment: Mapping[str, str]) -> Callable[[], Table]:
-        """A factory of connections. Does no I/O. Raises :class:`ConfigurationError`."""
+        """Return a function that makes a new :class:`Table`. Does no I/O. Raises :class:`ConfigurationError`."""
 
     def resolved(self, environment: Mapping[str, str]) -> SourceSettings:
         """The settings for the kind of database that is meant here. Raises :class:`ConfigurationError`."""
@@ -59,7 +62,7 @@ class SourceSettings(ABC):
     def schema(self) -> str:
         return str(import_module(f".{self.kind}", __package__).SCHEMA)
 
-    def migration(self, to: str = "0.3") -> str:
+    def migration(self, to: str) -> str:
         """The SQL for what version 0.3, 0.5, 0.6 or 0.7 has changed in the tables."""
         module = import_module(f".{self.kind}", __package__)
         names = {"0.3": "MIGRATION", "0.5": "STAMP_MIGRATION", "0.6": "ENDINGS_MIGRATION", "0.7": "RIGHTS_MIGRATION"}

@@ -29,9 +29,12 @@ from .table import (
     BATCH_ROWS,
     CANCELS,
     CLAIM,
+    COUNT_KEPT,
     ENDINGS,
     FIRST_ID,
     KEEP_ENDINGS,
+    KEEPING_TABLES,
+    KEPT_BEFORE,
     KEPT_COLUMNS,
     LAST_ID,
     LATEST_S,
@@ -57,6 +60,7 @@ from .table import (
     Stamp,
     Survey,
     TableChanged,
+    check_layout,
     check_serial,
     count_rows,
     decode_text,
@@ -130,12 +134,9 @@ _READY = f"""NOT (coalesce({{due}}, 0) BETWEEN :horizon AND {LATEST_S}
 _CREATED = "coalesce(julianday(created_at) - 2440587.5, 0) * 86400"
 _ROW = f"""SELECT id, operation_id, resource, effect, lane,
     CASE WHEN length(CAST(payload AS BLOB)) <= {TEXT_BYTES_MAX} THEN payload END, {{}}, {{}}, {{}}, {_CREATED}"""
-_SELECT = _ROW.format(*("NULL" for _ in ADDED_COLUMNS))
-_SELECT_ADDED = _ROW.format(
-    *(f"substr(CAST({name} AS TEXT), 1, {METADATA_CHARACTERS_MAX + 1})" for name in ADDED_COLUMNS)
-)
+_SELECT = _ROW.format(*(f"substr(CAST({name} AS TEXT), 1, {METADATA_CHARACTERS_MAX + 1})" for name in ADDED_COLUMNS))
 _READ = f"FROM fencepost_outbox o WHERE id > :after AND {_READY} ORDER BY id LIMIT {BATCH_ROWS}"
-# Restoring a backup into the open file changes schema_version, and so does a migration.
+# Reading starts over if this changes. schema_version covers a migration, and a backup restored into the open file.
 _FINGERPRINT = "SELECT edits, schema_version FROM fencepost_source, pragma_schema_version"
 _RETRY_REFUSED = f"""UPDATE fencepost_outbox SET error = NULL
     WHERE error IS NOT NULL AND {RETRIED} AND resource || char(10) || effect IN (SELECT value FROM json_each(?))"""
@@ -152,14 +153,12 @@ _SURVEY = count_rows(_READY, "{due}", "(julianday(created_at) - 2440587.5) * 864
 _STAMP = """UPDATE fencepost_source
     SET history = ?, history_incarnation = ?, serial = max(serial, ?), unfinished = ?, taken = taken + ?"""
 _KEEP = f"INSERT INTO fencepost_kept (serial, {KEPT_COLUMNS}) SELECT ?, {KEPT_COLUMNS} FROM fencepost_outbox"
-_SELECT_KEPT = f"{_SELECT_ADDED}, {{}} AS serial, error"
+_SELECT_KEPT = f"{_SELECT}, {{}} AS serial, error"
 _KEPT = f"""{_SELECT_KEPT.format("serial")} FROM fencepost_kept WHERE +serial > :since AND (id, serial) > (:id, :serial)
     UNION ALL {_SELECT_KEPT.format(NOT_DELETED)} FROM fencepost_outbox o
     WHERE id IN (SELECT value FROM json_each(:offered)) AND (id, {NOT_DELETED}) > (:id, :serial)
         AND {_READY.format(due="NULL")}
     ORDER BY id, serial"""
-_PRUNE = f"""DELETE FROM fencepost_kept
-    WHERE rowid IN (SELECT rowid FROM fencepost_kept WHERE serial < $1 LIMIT {PRUNED_AT_ONCE})"""
 
 
 def _parameters(skipped: Skipped, **more: object) -> dict[str, Any]:
@@ -171,15 +170,15 @@ def _has_table(database: sqlite3.Connection, name: str) -> bool:
     return bool(database.execute(f"PRAGMA table_info({name})").fetchall())
 
 
-def _is_migrated(database: sqlite3.Connection) -> bool:
-    return len(database.execute(SQLITE_ADDED).fetchall()) == len(ADDED_COLUMNS)
+def _has_stamp(database: sqlite3.Connection) -> bool:
+    return STAMP_TYPES.keys() <= {name for _, name, *_ in database.execute("PRAGMA table_info(fencepost_source)")}
 
 
-def _state(database: sqlite3.Connection, *, can_keep: bool = False) -> SourceState:
+def _state(name: str, database: sqlite3.Connection, missing: tuple[str, ...] = ()) -> SourceState:
     cursor = database.execute("SELECT * FROM fencepost_source")
-    rows, names = cursor.fetchall(), [name for name, *_ in cursor.description]
-    row = dict(zip(names, rows[0], strict=True)) if rows else None
-    return SourceState.of(row, has_columns=STAMP_TYPES.keys() <= set(names), can_keep=can_keep)
+    rows, names = cursor.fetchall(), [column for column, *_ in cursor.description]
+    check_layout(name, STAMP_TYPES.keys() <= set(names))
+    return SourceState.of(dict(zip(names, rows[0], strict=True)) if rows else None, missing=missing)
 
 
 class _Connection(SqliteConnection):
@@ -206,10 +205,9 @@ class SqliteTable:
         self._connection = self._connect(busy_timeout_ms=_BUSY_TIMEOUT_MS)
         self._thread = ThreadPoolExecutor(1, f"fencepost-source-{name}")
         self.poll_s = poll_s
-        self.stamp: Stamp | None = None
+        self.stamp = Stamp()
         self._has_endings = False
         self._fingerprint: Any = None
-        self._select, self._due = _SELECT, "NULL"
         self._after = 0
         self._cancellations_after = (None, 0)
         """The schema version, which a restore changes, and the last id that was searched for cancellations."""
@@ -233,7 +231,7 @@ class SqliteTable:
             if migrate := needs_migration(self._name, database.execute(SQLITE_ADDED).fetchall()):
                 for statement in MIGRATION.splitlines():
                     database.execute(statement)
-            if _state(database).stamp is None:
+            if not _has_stamp(database):
                 for statement in STAMP_MIGRATION.split(";\n"):
                     database.execute(statement)
             return migrate
@@ -268,8 +266,9 @@ class SqliteTable:
     def _state(self, database: sqlite3.Connection) -> SourceState:
         if not _has_table(database, "fencepost_outbox"):
             raise not_initialised(self._name, f"{self._path} has no outbox table")
-        state = _state(database, can_keep=_has_table(database, "fencepost_kept") and _is_migrated(database))
-        return state._replace(can_keep_endings=state.can_keep and _has_table(database, "fencepost_endings"))
+        missing = tuple(name for name in KEEPING_TABLES if not _has_table(database, name))
+        check_layout(self._name, len(database.execute(SQLITE_ADDED).fetchall()) == len(ADDED_COLUMNS))
+        return _state(self._name, database, missing)
 
     async def state(self) -> SourceState:
         return await self._transact(self._state, write=False)
@@ -285,18 +284,17 @@ class SqliteTable:
 
     async def unrefused(self, after: int) -> list[Row]:
         def work(database: sqlite3.Connection) -> list[Row]:
-            select = _SELECT_ADDED if _is_migrated(database) else _SELECT
-            return self._batch(database.execute(f"{select} {_UNREFUSED}", (after,)))[0]
+            return self._batch(database.execute(f"{_SELECT} {_UNREFUSED}", (after,)))[0]
 
         return await self._transact(work, write=False)
 
     def _check(self, database: sqlite3.Connection) -> None:
-        owner, stamp, *_ = _state(database)
+        owner, stamp, *_ = _state(self._name, database)
         self._owner.check(owner)
-        check_serial(self.stamp, stamp.serial if stamp else None)
+        check_serial(self.stamp, stamp.serial)
 
     async def claim(self, owner: Owner, effects: Collection[str], compared: SourceState | None = None) -> None:
-        def work(database: sqlite3.Connection) -> Stamp | None:
+        def work(database: sqlite3.Connection) -> Stamp:
             state = self._state(database)
             if compared not in (None, state):
                 raise TableChanged
@@ -323,8 +321,7 @@ class SqliteTable:
             self._check(database)
             if (fingerprint := database.execute(_FINGERPRINT).fetchone()) != self._fingerprint:
                 self._fingerprint, self._after = fingerprint, FIRST_ID
-                self._select, self._due = (_SELECT_ADDED, _DUE) if _is_migrated(database) else (_SELECT, "NULL")
-            query = f"{self._select} {_READ.format(due=self._due)}"
+            query = f"{_SELECT} {_READ.format(due=_DUE)}"
             rows, more = self._batch(database.execute(query, _parameters(skipped, after=self._after)))
             self._after = rows[-1].id if more else database.execute(LAST_ID).fetchone()[0]
             return rows, more
@@ -369,7 +366,7 @@ class SqliteTable:
     async def settle(
         self, done: Sequence[Row], refused: Sequence[tuple[Row, str]], stamp: Stamp | None = None, *, keep: bool = False
     ) -> set[int]:
-        def work(database: sqlite3.Connection) -> tuple[set[int], Stamp | None]:
+        def work(database: sqlite3.Connection) -> tuple[set[int], Stamp]:
             unchanged = self._unchanged(database, [*done, *(row for row, _ in refused)])
             deleted = [row.id for row in done if row.id in unchanged]
             if stamp:
@@ -380,7 +377,7 @@ class SqliteTable:
             database.execute(f"DELETE FROM fencepost_outbox {_LISTED}", (json.dumps(deleted),))
             marks = [(error, row.id) for row, error in refused if row.id in unchanged]
             database.executemany("UPDATE fencepost_outbox SET error = ? WHERE id = ?", marks)
-            return unchanged, _state(database).stamp if stamp else self.stamp
+            return unchanged, _state(self._name, database).stamp if stamp else self.stamp
 
         settled, self.stamp = await self._unless_busy(work) or (set(), self.stamp)
         return settled
@@ -398,7 +395,7 @@ class SqliteTable:
         """Check the claim, and return the ids of the rows that are still as they were read."""
         self._owner.check(database.execute(READ_OWNER).fetchone())
         versions = {row.id: row.version for row in rows}
-        now = database.execute(f"{self._select} FROM fencepost_outbox {_LISTED}", (json.dumps(list(versions)),))
+        now = database.execute(f"{_SELECT} FROM fencepost_outbox {_LISTED}", (json.dumps(list(versions)),))
         return {found[0] for found in now if hash(found) == versions[found[0]]}
 
     async def _unless_busy(self, work: Callable[[sqlite3.Connection], T]) -> T | None:
@@ -415,7 +412,7 @@ class SqliteTable:
             self._check(database)
             return database.execute("UPDATE fencepost_source SET offered = ?", (json.dumps(list(row_ids)),)).rowcount
 
-        # The application's transactions are no outage, unless they hold the lock for long.
+        # Retry for a while, because it is normal for the application's transactions to hold the lock briefly.
         for _ in range(_CREATE_TIMEOUT_MS // _BUSY_TIMEOUT_MS):
             if await self._unless_busy(work) or not insist:
                 return
@@ -439,13 +436,25 @@ class SqliteTable:
             return []
         return await self._transact(lambda each: each.execute(ENDINGS, {"1": after}).fetchall(), write=False)
 
-    async def prune(self, before: int) -> bool:
+    async def count_kept(self, since: int) -> int:
+        return await self._transact(lambda each: int(each.execute(COUNT_KEPT, {"1": since}).fetchone()[0]), write=False)
+
+    async def kept_before(self, before: int, after: tuple[int, int]) -> Sequence[Sequence[Any]]:
+        query, parameters = KEPT_BEFORE.format("operation_id"), dict(zip("123", (before, *after), strict=True))
+        return await self._transact(lambda each: each.execute(query, parameters).fetchall(), write=False)
+
+    async def prune_rows(self, rows: Sequence[tuple[int, int]]) -> bool:
         def work(database: sqlite3.Connection) -> bool:
-            # Endings go last, so that a restore finds no row whose ending has been pruned.
-            statements = (_PRUNE, PRUNE_ENDINGS) if self._has_endings else (_PRUNE,)
-            return any(database.execute(each, {"1": before}).rowcount == PRUNED_AT_ONCE for each in statements)
+            self._check(database)
+            database.executemany("DELETE FROM fencepost_kept WHERE serial = ? AND id = ?", rows)
+            return True
 
         return bool(await self._unless_busy(work))
+
+    async def prune_endings(self, before: int) -> bool:
+        return (
+            await self._unless_busy(lambda each: each.execute(PRUNE_ENDINGS, {"1": before}).rowcount) == PRUNED_AT_ONCE
+        )
 
     async def wait(self, empty_reads: int) -> None:
         with suppress(TimeoutError):
@@ -457,7 +466,7 @@ class SqliteTable:
 
     async def survey(self, skipped: Skipped, now_ns: int) -> Survey:
         def work(database: sqlite3.Connection) -> Survey:
-            query = _SURVEY.format(due=_DUE if _is_migrated(database) else "NULL")
+            query = _SURVEY.format(due=_DUE)
             counts = database.execute(query, _parameters(skipped, now=now_ns / 1e9)).fetchone()
             return Survey._make((*counts, database.execute(_READ_REFUSED).fetchall() if counts[2] else []))
 
@@ -475,9 +484,8 @@ class SqliteTable:
 
     async def rows_of(self, owner: Owner, operation_ids: Collection[str], after: int = FIRST_ID) -> list[Row]:
         def work(database: sqlite3.Connection) -> list[Row]:
-            self._select = _SELECT_ADDED if _is_migrated(database) else _SELECT
             parameters = after, json.dumps(list(operation_ids))
-            found, _ = self._fetch(database.execute(f"{self._select}, {WAS_LATE} {_ROWS_OF}", parameters))
+            found, _ = self._fetch(database.execute(f"{_SELECT}, {WAS_LATE} {_ROWS_OF}", parameters))
             return [Row(each[0], hash(each[:-1]), *each[1:-1])._replace(was_late=bool(each[-1])) for each in found]
 
         self._owner = owner

@@ -8,9 +8,9 @@ from functools import partial
 from typing import NamedTuple
 
 from ..api.local_connection import LocalConnection
+from ..api.service import NodeService
 from ..base.errors import FencepostError, OperationIdReused
 from ..outbox.requests import AnswerStatus, Wait
-from ..outbox.service.submissions import ClientService
 from ..outbox.state.codec import Command
 from .table import Row
 from .window import Admitted, Window
@@ -37,7 +37,7 @@ class Outcome(NamedTuple):
 class BatchSubmitter:
     def __init__(
         self,
-        service: ClientService,
+        service: NodeService,
         now_ns: Callable[[], int],
         leading: Callable[[], bool],
         no_repeat: Callable[[Row], tuple[str, str] | None] = lambda _: None,
@@ -49,9 +49,9 @@ class BatchSubmitter:
         """
         self._must_wait = must_wait
         self._no_repeat = no_repeat
-        self.window = Window(service.admission)
+        self.window = Window(service.submissions.admission)
         self.now_ns = now_ns
-        self._service = service
+        self._handler, self._service = service, service.submissions
         self._leading = leading
 
     async def submit(self, batch: Batch, more: bool) -> Outcome | None:
@@ -73,7 +73,7 @@ class BatchSubmitter:
                 # Looking up an archived id reads the disk. Yield first, so that one turn of the event loop does at most
                 # one such read.
                 await asyncio.sleep(0)
-            # Such rows are refused even in a blocked lane, so that the operator need not find them one by one.
+            # Refuse a row that is no repeat even in a blocked lane, so that the operator sees all such rows at once.
             if isinstance(submission, Submission) and (reused := self._no_repeat(row)):
                 outcome.refused.append((row, stored_error(*reused)))
                 blocked.add((row.resource, row.lane))
@@ -84,7 +84,7 @@ class BatchSubmitter:
             # would already be committed.
             error = submission if isinstance(submission, FencepostError) else None
             if isinstance(submission, Submission) and not (error := self._service.refusal(submission.command)):
-                # A known command needs no room, and its row must not stay until the cluster has forgotten the id.
+                # Accept a known command even without room, or its row could outlast the id and run again.
                 if not admits(submission.command) and not self._service.knows(row.operation_id):
                     blocked.add((row.resource, row.lane))
                 # Compare only the first five fields: a repeat with other times or metadata is still the same command.
@@ -97,10 +97,10 @@ class BatchSubmitter:
                 blocked.add((row.resource, row.lane))
         if not self._leading():
             return None
-        connection = LocalConnection(self._service, asyncio.get_running_loop())
+        connection = LocalConnection(self._handler, asyncio.get_running_loop())
         self._service.receipts[connection] = {row.operation_id: each.receipt for row, each in reversed(accepted)}
         sent = [(row, connection.submit(each.data, Wait.COMMITTED)) for row, each in accepted]
-        connection.flush()  # At once, while the checks above still hold.
+        connection.flush()  # Flush at once, while the checks above still hold.
         busy: set[tuple[str, str]] = set()
         for row, answer in [(row, await answer) for row, answer in sent]:
             if answer.status == AnswerStatus.DONE:
@@ -109,7 +109,7 @@ class BatchSubmitter:
                 outcome.refused.append((row, stored_error(answer.code, answer.detail)))
             elif answer.code != "BUSY":
                 return None
-            # Admission also refuses the rest of a lane. Only the lane's first refusal says which limit is reached.
+            # Admission also refuses the rest of a lane, so only the lane's first refusal is used: it names the limit.
             elif not row.lane or (row.resource, row.lane) not in busy:
                 busy.add((row.resource, row.lane))
                 self.window.hold(by_id[row.operation_id], now_ns, answer.detail)

@@ -34,10 +34,7 @@ LATEST_S = TIME_NS_MAX // 10**9
 """The latest valid not-before time. A row with a later time is read at once, so that it can be refused."""
 
 ADDED_COLUMNS = ("not_before", "deadline", "metadata")
-"""The columns added in 0.3.0.
-
-They are read only if a table has all three, because an application may have its own column with one of these names.
-"""
+"""The columns added in 0.3.0."""
 SQLITE_ADDED = f"SELECT name FROM pragma_table_info('fencepost_outbox') WHERE lower(name) IN {ADDED_COLUMNS}"
 POSTGRES_ADDED = f"""SELECT attname::text FROM pg_attribute
     WHERE attrelid = to_regclass('fencepost_outbox') AND attname IN {ADDED_COLUMNS}"""
@@ -45,7 +42,7 @@ POSTGRES_ADDED = f"""SELECT attname::text FROM pg_attribute
 
 RETRIED = f"""(error LIKE '{NotFound.code}:%' OR error LIKE '{EFFECT_LOST}:%'
     OR error LIKE '{OperationIdReused.code}:% {ROW_WAS_LOST}%')"""
-"""The refusals whose cause lies in the cluster and not in the row. Each claim clears them."""
+"""Matches the refusals whose cause lies in the cluster. Each claim clears them, so that those rows are tried again."""
 WAS_LATE = f"(error LIKE '{OperationIdReused.code}:% {AFTER_CANCELLATION}%')"
 CANCELLATION = ("", "cancel")
 """The resource and the effect of a row that cancels a command.
@@ -73,6 +70,10 @@ KEPT_COLUMNS = "id, operation_id, resource, effect, lane, payload, error, create
 NOT_DELETED = 2**63 - 1
 """The ``Kept.serial`` of a row that is still in the outbox table, although a log may have taken its command."""
 PRUNED_AT_ONCE = 2 * BATCH_ROWS
+KEPT_BEFORE = f"""SELECT serial, id, {{}} FROM fencepost_kept
+    WHERE serial < $1 AND serial >= $2 AND (serial > $2 OR id > $3) ORDER BY serial, id LIMIT {PRUNED_AT_ONCE}"""
+COUNT_KEPT = "SELECT count(*) FROM fencepost_kept WHERE serial > $1"
+KEEPING_TABLES = ("fencepost_kept", "fencepost_endings")
 ENDINGS = "SELECT serial, endings FROM fencepost_endings WHERE serial > $1 ORDER BY serial LIMIT 64"
 KEEP_ENDINGS = """INSERT INTO fencepost_endings (serial, endings)
     SELECT coalesce(max(serial), CAST($1 AS bigint)) + 1, CAST($2 AS text) FROM fencepost_endings WHERE serial > $1"""
@@ -119,31 +120,50 @@ class SourceState(NamedTuple):
     """The source's side of a comparison."""
 
     owner: Owner | None = None
-    stamp: Stamp | None = None
-    """None if ``fencepost_source`` has not been migrated, and so has no columns for a stamp."""
+    stamp: Stamp = Stamp()
     can_keep: bool = False
     offered: Collection[int] = ()
     """The ids of rows that may have been taken and not deleted. ``Exchange.offer`` says when they are stored."""
     can_keep_endings: bool = False
     """Whether the nodes can use ``fencepost_endings``, which was added in 0.6.0, as well as ``fencepost_kept``."""
+    missing: tuple[str, ...] = ()
+    ungranted: tuple[str, ...] = ()
+    """Those of ``KEEPING_TABLES`` that do not exist, and those that the nodes' role may not use."""
 
     @classmethod
-    def of(cls, row: Mapping[str, Any] | None, *, has_columns: bool, can_keep: bool) -> SourceState:
+    def of(
+        cls,
+        row: Mapping[str, Any] | None,
+        *,
+        missing: tuple[str, ...] = (),
+        ungranted: tuple[str, ...] = (),
+    ) -> SourceState:
         """Convert the only row of ``fencepost_source``. ``row`` is None if no leader has claimed the table."""
         owner = Owner(*(row[name] for name in Owner._fields)) if row else None
-        if not row or not has_columns:
-            return cls(owner, Stamp() if has_columns else None, has_columns and can_keep)
-        *stamp, offered = (row[name] for name in STAMP_TYPES)
-        return cls(owner, Stamp(*stamp), can_keep, json.loads(offered))
+        stamp, offered = Stamp(), ()
+        if row:
+            *fields, text = (row[name] for name in STAMP_TYPES)
+            stamp, offered = Stamp(*fields), json.loads(text)
+        can_keep = KEEPING_TABLES[0] not in missing + ungranted
+        return cls(owner, stamp, can_keep, offered, can_keep and not (missing or ungranted), missing, ungranted)
 
 
 class TableChanged(Exception):
     """The source has to be compared with the log again."""
 
 
-def check_serial(known: Stamp | None, stored: int | None) -> None:
-    """Raises :class:`TableChanged` if the database was migrated or restored since it had the stamp ``known``."""
-    if (known is None) != (stored is None) or (known and (stored or 0) < known.serial):
+class TablesTooOld(ConfigurationError):
+    """A source's tables have a layout from before 0.5.0. No row is taken from them until they are migrated."""
+
+
+def check_layout(name: str, is_current: bool) -> None:
+    if not is_current:
+        raise TablesTooOld(f"source {name!r}: its tables are older than 0.5.0", next_step=how_to_migrate(name))
+
+
+def check_serial(known: Stamp, stored: int | None) -> None:
+    """Raises :class:`TableChanged` if the database was restored since it had the stamp ``known``."""
+    if stored is None or stored < known.serial:
         raise TableChanged
 
 
@@ -161,7 +181,7 @@ class Row(NamedTuple):
     deadline: str | None = None
     metadata: str | None = None
     created_s: float = 0.0
-    """When the row was inserted. An older database gives out a row id again, but not with the same time."""
+    """When the row was inserted. This tells apart two rows to which a restored database has given the same id."""
     was_late: bool = False
     """Whether the row is refused as written after its id's cancellation. Only :meth:`Table.rows_of` finds such rows."""
 
@@ -245,7 +265,7 @@ def read_by_operation_id(text: str) -> str:
 
 def count_rows(ready: str, due: str, created: str, now: str) -> str:
     """The SQL for the numbers of a :class:`Survey`. The last three arguments are expressions for Unix seconds."""
-    # The limit keeps the database from merging the subquery, and then computing each time once for every use.
+    # The LIMIT keeps the database from inlining the subquery, which would compute ``due`` again for each use.
     later = f"error IS NULL AND due BETWEEN {now} AND {LATEST_S}"
     return f"""SELECT count(*),
         coalesce({now} - min(CASE WHEN due > {created} THEN due ELSE {created} END) FILTER (WHERE NOT ({later})), 0),
@@ -293,7 +313,7 @@ class Table(Protocol):
     """
 
     poll_s: float
-    stamp: Stamp | None
+    stamp: Stamp
     """The stored stamp, as of the latest :meth:`claim` or :meth:`settle`."""
     server: str
     """The server of the latest :meth:`claim`, if the database has one. A read on another raises ``TableChanged``."""
@@ -329,13 +349,13 @@ class Table(Protocol):
         """Read the table's owner and stamp. Works without calling :meth:`claim` first."""
 
     async def look(self) -> SourceState:
-        """Like :meth:`state`, for a held cluster, which only reads. :meth:`endings` then works without a claim."""
+        """Like :meth:`state`, but sure to write nothing. :meth:`endings` then works without a claim."""
 
     async def unrefused(self, after: int) -> list[Row]:
         """Scan for the next batch of rows that have no error, after the row ``after``. Works without a claim."""
 
     async def claim(self, owner: Owner, effects: Collection[str], compared: SourceState | None = None) -> None:
-        """Raise the fence, and clear the errors of rows that were refused because one of ``effects`` was unknown.
+        """Raise the fence, and clear the ``RETRIED`` errors of the rows whose effect is among ``effects``.
 
         ``compared`` is the state that was compared with the log. Its owner is replaced even if it has a higher token.
         Raises :class:`TableChanged` if the table no longer has that state.
@@ -386,8 +406,17 @@ class Table(Protocol):
     async def endings(self, after: int) -> Sequence[Sequence[Any]]:
         """The next batch of (serial, encoded endings), in order. Empty if :meth:`claim` found no usable table."""
 
-    async def prune(self, before: int) -> bool:
-        """Delete some kept rows and endings with serials below ``before``. Returns True if more may be left."""
+    async def count_kept(self, since: int) -> int:
+        """How many rows were kept after the stamp ``since``. Works without a claim."""
+
+    async def kept_before(self, before: int, after: tuple[int, int]) -> Sequence[Sequence[Any]]:
+        """The next (serial, id, operation id) of the kept rows whose serials are below ``before``, in that order."""
+
+    async def prune_rows(self, rows: Sequence[tuple[int, int]]) -> bool:
+        """Delete the kept rows with these (serial, id), which are sorted. Returns False if the database is locked."""
+
+    async def prune_endings(self, before: int) -> bool:
+        """Delete some endings with serials below ``before``. Returns True if more may be left."""
 
     async def wait(self, empty_reads: int) -> None:
         """Pause until it is worth reading again, after this many consecutive empty reads."""

@@ -27,7 +27,7 @@ RESOURCE_COMMANDS_MAX = 20_000
 SCHEDULED_SHARE = 0.5
 """Rows for the distant future may use this share of the limit on scheduled commands. So may the rows behind them."""
 LOOKAHEAD_S = 60
-"""A row that is due within this time may use the rest. It is then in the log in time, without frequent scans."""
+"""A row that is due within this time may use the whole limit, so it enters the log in time without frequent scans."""
 LOOKAHEAD_NS = LOOKAHEAD_S * SECOND
 _GROWTH = 16
 _REFILL_NS = 3 * SECOND
@@ -44,14 +44,14 @@ class Pause(NamedTuple):
     own_load: int = 0
     """The load of the rows' own resource at that time. It matters if ``full`` is the resource of their follow-ups."""
     was_refused: bool = False
-    """Whether admission has refused a row. The loads are then those after the batch's commit, and may have fallen."""
+    """Whether admission has refused a row. If so, the pause also ends as soon as half of the limit is free."""
 
 
 class _Wait(NamedTuple):
     resource: str
     lane: str
     position: int
-    """That of the lane's last scheduled command when the wait began; 0 if it was not in the log yet."""
+    """The position of the lane's last scheduled command when the wait began; 0 if that was not in the log yet."""
     limits: Limits | None
     """The resource's limits at that time. A reload that changes them ends the wait."""
 
@@ -69,17 +69,17 @@ class Admitted:
 
 
 class Window:
-    """Runs on the node's loop."""
+    """Tracks which rows one relay leaves in the table, and when it reads them again. Runs on the node's loop."""
 
     def __init__(self, admission: Admission) -> None:
         self._admission = admission
         self.paused: dict[str, Pause] = {}
-        """By resource or :func:`~.table.qualified` lane."""
+        """The pauses in force, by resource or :func:`~.table.qualified` lane. Reads skip their rows."""
         self.waiting: dict[str, _Wait] = {}
         """The lanes whose rows are skipped until the scheduled commands ahead of them have ended."""
         self._overtaken: set[str] = set()
-        """The lanes that have ended their wait, and have got newer scheduled commands from elsewhere meanwhile. They
-        need no share, or their rows could wait for ever.
+        """Lanes that got newer scheduled commands during their wait. They ignore ``SCHEDULED_SHARE`` so as not to
+        starve.
         """
         self._deferred: dict[str, int] = {}
         """The resources whose scheduled rows are skipped, if they are due after this time."""
@@ -146,7 +146,7 @@ class Window:
         self._overtaken.discard(key)
 
     def _end_waits(self) -> bool:
-        """Returns whether a wait has ended."""
+        """End the waits of the lanes whose scheduled commands have ended. Returns whether there were any."""
         before = len(self.waiting)
         if len(self._overtaken) > RESOURCE_COMMANDS_MAX:
             self._overtaken.clear()
@@ -171,7 +171,7 @@ class Window:
         return sum(qualified(each.resource, each.lane) not in trial.waiting for each in due)
 
     def hold(self, command: Command, now_ns: int, reason: str) -> None:
-        """Skip the rows for which there is no more room than for this command."""
+        """Make later reads skip this command's row, and the other rows that would be refused for the same reason."""
         resource = command.resource
         if command.not_before_ns > now_ns:
             horizon_ns = now_ns + LOOKAHEAD_NS if command.not_before_ns > now_ns + LOOKAHEAD_NS else now_ns
@@ -196,7 +196,7 @@ class Window:
             is_lane = "\n" in key
             own = self._load(key)
             load = own if is_lane else self._load(full)
-            # The resource of the follow-ups may have room although most of its load is stuck.
+            # Stuck commands may keep the follow-ups' resource from halving its load, so it is enough if our own halves.
             has_halved = load <= before // 2 or (load < before and own <= own_before // 2)
             has_room = was_refused and self._admission.is_half_free(full)
             if has_halved or has_room or (refill and not is_lane and own < RESOURCE_COMMANDS_MAX):

@@ -23,6 +23,7 @@ from typing import Protocol, TypeVar
 
 from ..base.forks import withhold
 from ..base.fsync import fdatasync, fsync
+from ..base.private_files import FOLDER_MODE, private
 from .shortage import Retry, patiently
 
 T = TypeVar("T")
@@ -176,7 +177,7 @@ class RealDisk:
         self._retry = retry
 
     def descriptor(self, path: Path, flags: int) -> int:
-        return self._retry(partial(os.open, path, flags, 0o640))
+        return self._retry(partial(private, path, flags))
 
     def _with_file(self, path: Path, flags: int, use: Callable[[int], T]) -> T:
         """The file is closed within the call, so that ``retry`` can take back a descriptor that it has lent."""
@@ -198,7 +199,7 @@ class RealDisk:
         return self._retry(lambda: os.listdir(path))
 
     def make_directory(self, path: Path) -> None:
-        os.mkdir(path, 0o750)
+        os.mkdir(path, FOLDER_MODE)
         self._with_file(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW, partial(self.set_owner, path=path))
 
     def set_owner(self, descriptor: int, path: Path) -> None:

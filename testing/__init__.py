@@ -9,34 +9,33 @@ name too. :class:`Cluster` runs several nodes in the test's process, on real por
 
 from __future__ import annotations
 
-from ..sources.enqueue import enqueued, enqueued_async
-from .contracts.report import CellReport, ContractViolated, Report, Verdict
-from .contracts.run import effect_contract
-from .contracts.world import ClaimedEffect, NotShown, World
-from .embedded.checking.script import StateMachineFaulty
-from .embedded.cluster import Cluster
-from .embedded.contexts import effect_context
-from .embedded.draining import Stuck
-from .embedded.machine_check import check_state_machine
-from .embedded.outbox_runner import OutboxRunner
-from .embedded.simulator import simulate
+from importlib import import_module
 
-__all__ = [
-    "CellReport",
-    "ClaimedEffect",
-    "Cluster",
-    "ContractViolated",
-    "NotShown",
-    "OutboxRunner",
-    "Report",
-    "StateMachineFaulty",
-    "Stuck",
-    "Verdict",
-    "World",
-    "check_state_machine",
-    "effect_context",
-    "effect_contract",
-    "enqueued",
-    "enqueued_async",
-    "simulate",
-]
+# The names are loaded when first used, because pytest imports this package for its plugin in every run.
+_NAMES_BY_MODULE = {
+    "..sources.enqueue": ["enqueued", "enqueued_async"],
+    ".contracts.report": ["CellReport", "ContractViolated", "Report", "Verdict"],
+    ".contracts.run": ["effect_contract"],
+    ".contracts.world": ["ClaimedEffect", "NotShown", "World"],
+    ".embedded.checking.script": ["StateMachineFaulty"],
+    ".embedded.cluster": ["Cluster"],
+    ".embedded.contexts": ["effect_context"],
+    ".embedded.draining": ["Stuck"],
+    ".embedded.machine_check": ["check_state_machine"],
+    ".embedded.outbox_runner": ["OutboxRunner"],
+    ".embedded.simulator": ["simulate"],
+}
+_MODULE_OF = {name: module for module, names in _NAMES_BY_MODULE.items() for name in names}
+
+__all__ = sorted(_MODULE_OF)
+
+
+def __getattr__(name: str) -> object:
+    if name not in _MODULE_OF:
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    value = globals()[name] = getattr(import_module(_MODULE_OF[name], __name__), name)
+    return value
+
+
+def __dir__() -> list[str]:
+    return list(__all__)

@@ -175,3 +175,9 @@ def conformance_folder() -> Path:
 def histories_folder() -> Path:
     """The folder of recorded histories with known verdicts, from FENCEPOST_HISTORIES."""
     return _folder("FENCEPOST_HISTORIES")
+
+
+@pytest.fixture
+def majority_founds(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let a majority found a cluster, as up to 0.8.0. Such a cluster may have a voter that no other has ever met."""
+    monkeypatch.setattr("fencepost.raft.core.state.RaftState.is_founding", False)

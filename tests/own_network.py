@@ -12,20 +12,22 @@ _INSIDE = "TESTS_OWN_NETWORK"
 _UNSHARE = ("unshare", "--map-root-user", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh")
 
 
-def in_own_network(request):
+def in_own_network(request, *, other_users=False):
     """Return True if this process is in a private network namespace.
 
-    Otherwise, rerun the calling test in such a namespace (or skip it if that is impossible) and return False.
+    Otherwise, rerun the calling test in such a namespace (or skip it if that is impossible) and return False. With
+    ``other_users`` the test can become another user, which only the real root may.
     """
     if os.environ.get(_INSIDE) == str(os.getppid()):
         return True
-    if not shutil.which("unshare") or subprocess.run([*_UNSHARE, "true"], capture_output=True, check=False).returncode:
+    unshare = [each for each in _UNSHARE if not (other_users and each == "--map-root-user")]
+    if not shutil.which("unshare") or subprocess.run([*unshare, "true"], capture_output=True, check=False).returncode:
         pytest.skip("cannot create a network namespace")
     # With the default folder, pytest would delete the files of earlier runs at its end, racing with others that do so.
     folder = request.getfixturevalue("tmp_path_factory").mktemp("net")
     options = ["-p", "no:cacheprovider", f"--basetemp={folder}", "-m", "", "-rsfE"]
     ran = subprocess.run(
-        [*_UNSHARE, sys.executable, "-m", "pytest", *options, request.node.nodeid],
+        [*unshare, sys.executable, "-m", "pytest", *options, request.node.nodeid],
         cwd=request.config.rootpath,
         env={**os.environ, _INSIDE: str(os.getpid())},
         capture_output=True,

@@ -96,14 +96,14 @@ class ResourceSpec:
         activation: ActivationPolicy = ACTIVATION,
         dispatch: DispatchPolicy = DISPATCH,
         queryable: bool = False,
-        dedupes_by_place: bool = False,
+        dedupes_by_position: bool = False,
         prunable: bool = False,
     ) -> None:
         self.name = name
         self.activation = activation
         self.dispatch = dispatch
         self.queryable = queryable
-        self.dedupes_by_place = dedupes_by_place
+        self.dedupes_by_position = dedupes_by_position
         self.prunable = prunable
         self.store = MemoryStore()
         self.policy = policy
@@ -123,7 +123,7 @@ class ResourceSpec:
         )
         kind = PrunableResource if self.prunable else QueryableResource if self.queryable else GatedResource
         gated = kind(inner, process)
-        gated.dedupes_by_place = self.dedupes_by_place
+        gated.dedupes_by_position = self.dedupes_by_position
         return gated
 
 

@@ -17,6 +17,7 @@ from ..base.errors import Busy, ConfigurationError, FencepostError, Outcome
 from ..base.forks import withhold
 from .address import Resolver, ThreadResolver, describe_failure, format_address, parse_address
 from .descriptors import ceiling, open_files_limit
+from .door import DEFAULT_DOOR, Door, port_name
 from .ratelimit import RateLimitedLog
 from .tls.node import NodeTls
 from .tls.server import HandshakeQueue, ServerLayer
@@ -50,8 +51,10 @@ class Acceptor:
         log: Any,
         resolver: Resolver | None = None,
         tls: NodeTls | None = None,
+        door: Door = DEFAULT_DOOR,
     ) -> None:
         self.tls = tls
+        self.door = door
         self._handshakes = HandshakeQueue()
         self.sockets: list[socket.socket] = []
         self._simulated: asyncio.AbstractServer | None = None
@@ -76,6 +79,12 @@ class Acceptor:
         """The numeric hosts of the bound sockets."""
         return [each.getsockname()[0] for each in self.sockets]
 
+    def admits_anonymous(self, transport: asyncio.BaseTransport) -> bool:
+        """Whether the caller on this connection needs no credential."""
+        if self._simulated is not None:  # No other process can reach a simulated port.
+            return not self.door.asks_everyone
+        return self.door.admits(transport.get_extra_info("peername"), transport.get_extra_info("sockname"))
+
     async def start(self) -> None:
         """Accept connections. Binds first if necessary, and raises what :meth:`bind` raises."""
         await self.bind()
@@ -84,7 +93,7 @@ class Acceptor:
             self._watch(listening)
 
     async def bind(self) -> None:
-        """Take the address. Raises :class:`ConfigurationError` when it is not available."""
+        """Take the address. Raises :class:`ConfigurationError` when it is not available, or the door forbids it."""
         if self.sockets or self._simulated is not None:
             return
         name, port = parse_address(self._listen)
@@ -95,6 +104,7 @@ class Acceptor:
         hosts: list[str] = []
         try:
             hosts = [host for host, _ in await self._resolver.resolve(name, port)]
+            self.door.check(port_name(self.kind, self._listen), hosts)
             self._bind(hosts, port)
         except OSError as error:
             while self.sockets:

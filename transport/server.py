@@ -8,10 +8,11 @@ from collections.abc import Callable
 from typing import Any
 
 from ..base.errors import Busy, FencepostError, FrameInvalid, TlsFailed
-from ..base.principal import Certificate
+from ..base.principal import Certificate, Unauthenticated
 from .acceptor import Acceptor
 from .address import Resolver
 from .connection import FramedConnection
+from .door import STRANGER, Door
 from .tls.layer import HANDSHAKE_RECORD
 from .tls.node import NodeTls
 from .tls.server import ServerLayer
@@ -38,6 +39,8 @@ class AcceptedConnection(FramedConnection):
     def __init__(self, server: Port) -> None:
         super().__init__()
         self._server = server
+        self._entrance = server
+        """The port that has accepted the socket. Its door applies, also after :meth:`hand_over`."""
 
     def opened(self) -> None:
         self._host = self.remote_address().rpartition(":")[0]
@@ -89,12 +92,19 @@ class AcceptedConnection(FramedConnection):
             self.allow_full_frames()
             self.write(encode_welcome(welcome))
 
+    def require_own_user(self, next_step: str) -> None:
+        """Raise :class:`Unauthenticated` unless this caller needs no credential."""
+        assert self._transport is not None
+        if not self._entrance.admits_anonymous(self._transport):
+            raise Unauthenticated(STRANGER, next_step=next_step)
+
     def hand_over(self, successor: AcceptedConnection, hello: Hello) -> None:
         """Leave the socket, and the answer to ``hello``, to a connection that belongs to another port."""
         assert self._transport is not None
         self._transport.set_protocol(successor)
         self.closed = True
         self._server.left(self)
+        successor._entrance = self._entrance
         successor.take_over(hello)
         successor.connection_made(self._transport)
         if not successor.closed:
@@ -133,8 +143,9 @@ class Port(Acceptor):
         log: Any,
         resolver: Resolver | None = None,
         tls: NodeTls | None = None,
+        door: Door,
     ) -> None:
-        super().__init__(listen, kind, make, encode_refuse, log, resolver, tls)
+        super().__init__(listen, kind, make, encode_refuse, log, resolver, tls, door)
         self._most = most
         self._sweep_s = sweep_s
         self._handshake_sweeps = handshake_sweeps

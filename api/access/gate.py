@@ -25,7 +25,6 @@ from ...base.principal import (
 from ...base.units import SECOND
 from ...leases.state.machine import CoordinationMachine
 from ...outbox.requests import Answer, AnswerStatus, Connection, ProposeRequest, SubmitRequest
-from ...outbox.service.submissions import ClientService
 from ...outbox.state.codec import Command
 from ...raft.core.entry import EntryKind
 from ...raft.core.events import Role
@@ -34,6 +33,7 @@ from ...raft.node.loop import RaftLoop
 from ...raft.node.observers import LoopObserver
 from ..method import Method, Request, View
 from ..router import CallRouter
+from ..service import NodeService
 from .audit import Audit
 
 
@@ -43,7 +43,7 @@ class Gate(LoopObserver):
     def __init__(
         self,
         loop: RaftLoop,
-        service: ClientService,
+        service: NodeService,
         router: CallRouter,
         leases: CoordinationMachine,
         proposal_right: str,

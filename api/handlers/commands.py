@@ -14,12 +14,15 @@ from typing import Protocol, TypeVar
 from msgspec.structs import replace
 
 from ...base.errors import Busy, CommandInvalid, NotFound, NotLeader, WrongState
-from ...base.levels import AMENDMENT_LEVEL, REPLACEMENT_LEVEL, RETRY_NOW_LEVEL, REVIVAL_LEVEL
+from ...base.levels import (
+    CONFIRMATION_LEVEL,
+    REDRIVE_IN_PLACE_LEVEL,
+)
 from ...base.replies import Reply, Token
-from ...base.token import FencingToken
+from ...base.token import FIRST_INCARNATION, FencingToken
 from ...base.values import suggested
 from ...outbox.dispatch.proposing import propose
-from ...outbox.resource import ID_TAKEN, Answered, Found
+from ...outbox.resource import ID_TAKEN, QueryResult, QueryStatus
 from ...outbox.state.codec import (
     PAYLOAD_BYTES_MAX,
     Cancel,
@@ -34,6 +37,7 @@ from ...outbox.state.codec import (
     check_note,
 )
 from ...outbox.state.command_state import CommandState
+from ...outbox.state.confirmations import awaits_confirmation
 from ...outbox.state.corrections import failing_follow_up
 from ...outbox.state.follow_ups import overtaken_by
 from ...outbox.state.loss_table import LossStatus, Lost
@@ -44,7 +48,7 @@ from ...outbox.state.record import AT_REST, TERMINAL, CommandRecord
 from ...outbox.state.replacement import replacement_ids
 from ...outbox.state.revival import DISMISSED, may_be_revived, why_final
 from ...outbox.state.transitions import TRANSITIONS, AttemptVerdict, Ruling, Trigger
-from ...outbox.state.uncertainty import Doubt, incarnation_start, may_have_been_applied
+from ...outbox.state.uncertainty import Doubt, IncarnationStart, incarnation_start, is_confirmed, may_have_been_applied
 from ...raft.node.calls import PendingCall, contained, require_leader
 from ...raft.node.loop import RaftLoop
 from ..commands import (
@@ -74,23 +78,23 @@ class Tenure(Protocol):
     @property
     def token(self) -> FencingToken: ...
 
-    def check_may_end(self, resource: str) -> None: ...
-
     def prepare_to_cancel(self, command: CommandRecord) -> None: ...
 
     def retry_now(self, command: CommandRecord) -> bool: ...
 
     def withdraw(self, command: CommandRecord, then: Callable[[], None]) -> None: ...
 
-    def ask(self, command: CommandRecord, answered: Callable[[Answered | None], None]) -> None: ...
+    def ask(self, command: CommandRecord, answered: Callable[[QueryResult | None], None]) -> None: ...
 
     def can_soon_ask(self) -> bool: ...
 
-    def claim_again(self, name: str) -> None: ...
+    def claim_again(self, name: str, *, anew: bool = False) -> None: ...
 
     def has(self, name: str) -> bool: ...
 
-    def dedupes_by_place(self, name: str) -> bool: ...
+    def dedupes_by_position(self, name: str) -> bool: ...
+
+    def keeps_its_place(self, command: CommandRecord) -> bool: ...
 
 
 @dataclass
@@ -112,8 +116,6 @@ class CommandCalls:
 
         def searched(found: WaitingRows | None, error: BaseException | None) -> None:
             found = found or WaitingRows([], {"": str(error)})
-            for row in found.rows:
-                self.leading().check_may_end(row.resource)
             if found.rows:
                 self.cancel_rows(request, found, contained(reply, partial(tried, found)))
             else:
@@ -197,10 +199,10 @@ class CommandCalls:
             )
             return
 
-        def answered(answer: Answered | None) -> None:
-            found = Found.UNKNOWN if answer is None else answer.found
-            entry: OutboxEntry = Cancel(command.operation_id, tenure.token, found is Found.NOT_APPLIED, note)
-            if answer is not None and found is Found.APPLIED:
+        def answered(answer: QueryResult | None) -> None:
+            found = QueryStatus.UNKNOWN if answer is None else answer.found
+            entry: OutboxEntry = Cancel(command.operation_id, tenure.token, found is QueryStatus.NOT_APPLIED, note)
+            if answer is not None and found is QueryStatus.APPLIED:
                 row = OutcomeRow(command.index, max(command.attempt, 1), AttemptVerdict.SUCCEEDED, answer.result, "", 0)
                 entry = Outcome(command.resource, tenure.token, [row])
             if not call.ended:
@@ -213,7 +215,6 @@ class CommandCalls:
 
     def retry(self, request: RetryCommand, call: CommandCall) -> None:
         tenure, command, note = self._find(request)
-        self.require_level("retrying a command", RETRY_NOW_LEVEL)
         state = command.state
         if state is CommandState.RETRY_WAIT and command.next_try_ns > self.loop.cluster_time_ns():
             self._propose(call, command, Retry(command.operation_id, command.attempt, note), "retried")
@@ -234,9 +235,7 @@ class CommandCalls:
         failed = command.state is CommandState.FAILED
         if failed and (why := why_final(command, self.machine.level)):
             raise _wrong(command, why)
-        if failed:
-            self.require_level("redriving a failed command", REVIVAL_LEVEL)
-        elif command.state is not CommandState.DEAD:
+        if not failed and command.state is not CommandState.DEAD:
             raise _wrong(command, "only a dead letter or a failed command can be redriven")
         if command.operation_id in self.machine.contradictions:
             raise _wrong(command, "an attempt has succeeded after all", "fencepost check health --strict")
@@ -247,24 +246,25 @@ class CommandCalls:
         if newer := overtaken_by(self.machine, command):
             why = f"it would reach its target after {newer!r}, which reports a newer ending"
             raise _wrong(command, why, "" if failed else suggested("command discard", command.operation_id))
-        entry = Redrive(command.operation_id, note, request.unless_cancelled and self.machine.level >= AMENDMENT_LEVEL)
-        # A redrive clears the command's doubt and gives it a new lane position. That is harmless if the resource still
+        in_place = self.machine.level >= REDRIVE_IN_PLACE_LEVEL and tenure.keeps_its_place(command)
+        entry = Redrive(command.operation_id, note, request.unless_cancelled, in_place)
+        # A redrive clears the command's doubt and may change its lane position. That is harmless if the resource still
         # recognises the operation id, which is not known after a restore.
         doubt = self._doubt_about(tenure, command)
-        doubtful = doubt is Doubt.RESTORE or (doubt and tenure.dedupes_by_place(command.resource))
+        is_own = doubt not in (Doubt.NONE, Doubt.LOST_ID)
+        doubtful = doubt is Doubt.RESTORE or (is_own and tenure.dedupes_by_position(command.resource))
         if not doubtful or request.not_applied:
             self._propose(call, command, entry, "redriven")
             return
 
-        def answered(answer: Answered | None) -> None:
-            found = Found.UNKNOWN if answer is None else answer.found
+        def answered(answer: QueryResult | None) -> None:
+            found = QueryStatus.UNKNOWN if answer is None else answer.found
             if call.ended:
                 return
-            if command.state in TRANSITIONS[Trigger.REDRIVE] and found is Found.NOT_APPLIED:
-                may_be_replaced = doubt is Doubt.RESTORE and self.machine.level >= REPLACEMENT_LEVEL
-                ids = replacement_ids(command.operation_id) if may_be_replaced else []
+            if command.state in TRANSITIONS[Trigger.REDRIVE] and found is QueryStatus.NOT_APPLIED:
+                ids = replacement_ids(command.operation_id) if doubt is Doubt.RESTORE else []
                 _rule_out(tenure, call, command, ids, partial(self._propose, call, command, entry, "redriven"))
-            elif command.state is CommandState.DEAD and answer is not None and found is Found.APPLIED:
+            elif command.state is CommandState.DEAD and answer is not None and found is QueryStatus.APPLIED:
                 fact = (command.attempt, tenure.token, answer.result, "asked before it was redriven")
                 self._propose(call, command, Resolve(command.operation_id, Ruling.DONE, *fact), "resolved")
             else:
@@ -294,11 +294,9 @@ class CommandCalls:
             raise CommandInvalid("a result must be bytes or a string")
         if len(result) > PAYLOAD_BYTES_MAX or (result and finding is not Ruling.DONE):
             raise CommandInvalid(f"a result needs --as done, and may have at most {PAYLOAD_BYTES_MAX} bytes")
-        if command.state is CommandState.DEAD and finding is not Ruling.DONE:
-            if self._doubt_about(tenure, command) is Doubt.RESTORE:
-                discard = suggested("command discard", command.operation_id)
-                raise _wrong(command, "a dead letter can only be resolved as done", f"to give it up:  {discard}")
-            raise _wrong(command, "it counts as not applied already")
+        if command.state in TERMINAL and command.state is not CommandState.SUCCEEDED and finding is not Ruling.DONE:
+            self._confirm(tenure, command, note, call)
+            return
         entry = Resolve(command.operation_id, finding, 0, None, result, note)
         if result not in (b"", command.result) and (follow_up := failing_follow_up(self.machine, command)):
             # An attempt that is not in the log yet must not start with the old result.
@@ -313,13 +311,32 @@ class CommandCalls:
         else:
             self._propose(call, command, entry, "resolved")
 
+    def _confirm(self, tenure: Tenure, command: CommandRecord, note: str, call: CommandCall) -> None:
+        """Record that an ended command took no effect in the time that a restore has lost."""
+
+        def decide(current: CommandRecord) -> Decision:
+            if not is_confirmed(self.machine, current, self._start(tenure)):
+                raise _wrong(current, "it was not resolved")
+            return _body(current, "resolved")
+
+        if awaits_confirmation(self.machine, command, self._start(tenure)):
+            self.require_level("resolving a command that has ended", CONFIRMATION_LEVEL)
+            entry = Resolve(command.operation_id, Ruling.CONFIRMED, 0, tenure.token, b"", note)
+            self._amend(call, command, entry, decide)
+        elif self._doubt_about(tenure, command):
+            raise _wrong(command, "it has ended, and one of its own attempts may have been applied")
+        elif tenure.token.incarnation == FIRST_INCARNATION:
+            raise _wrong(command, "it counts as not applied already")
+        else:
+            call.answer(_body(command, "unchanged"))  # A selection cannot tell such commands from the others.
+
     @serves(ClaimResource)
     def claim(self, request: ClaimResource, reply: Reply[Claimed]) -> None:
         tenure = self.leading()
         name = request.name
         if not tenure.has(name):
             raise NotFound(f"the leader has no resource {name!r}", next_step="fencepost resource list")
-        tenure.claim_again(name)
+        tenure.claim_again(name, anew=request.new)
         reply(Claimed(name, Token.of(tenure.token)), None)
 
     # -- helpers -----------------------------------------------------------------------------------
@@ -340,12 +357,13 @@ class CommandCalls:
             raise Busy(f"command {operation_id!r} has no log index yet: nothing was done", next_step="retry")
         if command is None:
             raise NotFound(f"no command {operation_id!r} is known", next_step="fencepost command list")
-        tenure.check_may_end(command.resource)
         return tenure, command, note
 
     def _doubt_about(self, tenure: Tenure, command: CommandRecord) -> Doubt:
-        start = incarnation_start(self.machine, *tenure.token, self.loop.cluster_time_ns())
-        return may_have_been_applied(self.machine, command, tenure.token.term, start)
+        return may_have_been_applied(self.machine, command, tenure.token.term, self._start(tenure))
+
+    def _start(self, tenure: Tenure) -> IncarnationStart:
+        return incarnation_start(self.machine, *tenure.token, self.loop.cluster_time_ns())
 
     def _propose(self, call: CommandCall, command: CommandRecord, entry: OutboxEntry, word: str) -> None:
         call.propose(command, entry, partial(_decided, command, word))
@@ -438,12 +456,12 @@ def _rule_out(
     After a restore, the log may not know of a replacement that has already run.
     """
 
-    def answered(answer: Answered | None) -> None:
+    def answered(answer: QueryResult | None) -> None:
         if call.ended:
             return
         if answer is None:
             call.fail(_redrive_unsafe(command))
-        elif answer is ID_TAKEN or answer.found is Found.APPLIED:
+        elif answer is ID_TAKEN or answer.found is QueryStatus.APPLIED:
             show = suggested("command show", command.operation_id)
             call.fail(_wrong(command, f"the resource has executed its replacement {ids[0]!r}", show))
         else:

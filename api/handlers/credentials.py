@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 
 from ...base.errors import CommandInvalid, NotFound, WrongState
-from ...base.levels import ACCESS_LEVEL
 from ...base.principal import PEER, parse_roles, parse_serial
 from ...base.replies import Reply
 from ...raft.node.apply.cluster import (
@@ -52,7 +51,6 @@ class CredentialCalls:
                 )
             return api.TokenRoles(name, [*roles])
 
-        self._levels.require("a token", ACCESS_LEVEL)
         change = CreateToken(name, sha256, roles, request.created_by)
         # Reply only after the followers have heard of the commit, because the token may first be used on a follower.
         self._levels.propose(encode_change(change), request.limit_s, self._levels.after_followers(reply), answer)
@@ -66,13 +64,11 @@ class CredentialCalls:
                 raise NotFound(f"there is no token {name}", next_step="fencepost token list")
             return api.TokenName(name)
 
-        self._levels.require("a token", ACCESS_LEVEL)
         self._levels.propose(encode_change(RevokeToken(name)), request.limit_s, reply, answer)
 
     @serves(api.RevokeCertificate)
     def _revoke_certificate(self, request: api.RevokeCertificate, reply: Reply[api.Serial]) -> None:
         serial = parse_serial(request.serial)
-        self._levels.require("revoking a certificate", ACCESS_LEVEL)
         self._levels.propose(
             encode_change(RevokeCertificate(serial)), request.limit_s, reply, lambda _: api.Serial(serial)
         )

@@ -52,8 +52,11 @@ class FenceCalls:
     def fields(self, request: GetEffectFields, reply: Reply[EffectFields]) -> None:
         definition = definition_with(self._effects, request.resource, request.effect)
         is_built = request.effect not in definition.left_out
-        fields = capabilities(definition.resource)._required_fields(request.effect) if is_built else ()
-        reply(EffectFields(sorted(fields)), None)
+        resource = capabilities(definition.resource)
+        fields = resource._required_fields(request.effect) if is_built else ()
+        shapes = resource._shapes(request.effect) if is_built else []
+        may_wait = bool(shapes) or resource._has_workers or request.effect in definition.on_end
+        reply(EffectFields(sorted(fields), shapes, may_wait), None)
 
     @serves(GetFences)
     def fences(self, request: GetFences, reply: Reply[Fences]) -> None:

@@ -8,19 +8,18 @@ from typing import Any
 import msgspec
 
 from ...base.errors import LeadershipLost, NotLeader, OutcomeUnknown
-from ...base.levels import FIRST_LEVEL
 from ...base.logs import get_logger
 from ...base.replies import Reply
 from ...raft.core.entry import Entry, EntryKind, Snapshot
 from ...raft.core.events import Refused
-from ...raft.core.level import FIRST_VERSIONS, SUPPORTED_LEVEL, KnownLevels, LevelTooLow, UpgradeRefused
+from ...raft.core.level import FIRST_VERSIONS, FLOOR_LEVEL, SUPPORTED_LEVEL, KnownLevels, LevelTooLow, UpgradeRefused
 from ...raft.node.apply.cluster import Instances, RaiseLevel, encode_change, level_entry
 from ...raft.node.calls import PendingCall, refused_as, require_leader, unknown
 from ...raft.node.loop import RaftLoop
 from ...raft.node.observers import LoopObserver
 from ...raft.node.waiters.proposals import ProposalSink
 from ..cluster import Upgrade, UpgradeCluster
-from ..method import TIMEOUT_S, serves
+from ..method import serves
 from ..status import Peer
 
 _LOG = get_logger("fencepost.node")
@@ -29,7 +28,6 @@ _LOG = get_logger("fencepost.node")
 class _FirstEntry(RaiseLevel, frozen=True, omit_defaults=True):
     """The data of the no-op at index 1. The state machine reads only its level."""
 
-    absent: tuple[str, ...] = ()
     founder: str = ""
 
 
@@ -39,9 +37,7 @@ class FeatureLevels(LoopObserver):
     A new cluster's level is carried by the no-op at index 1, so it needs no extra entry and precedes every request.
     That level is ``initial_level``, or if that is 0, the highest that all voters support.
 
-    If some voters have not connected yet, the no-op records level 1 and their names. The level then rises when they
-    connect, or when a feature needs it. If one of them runs or may have run an older version, only an operator can
-    raise the level.
+    No cluster runs below ``FLOOR_LEVEL`` under this version's leader, whatever ``initial_level`` or its log says.
     """
 
     def __init__(
@@ -50,7 +46,6 @@ class FeatureLevels(LoopObserver):
         known: KnownLevels,
         *,
         initial_level: int,
-        created: bool,
         record: Callable[[int], None],
         founder: Callable[[], str],
         founded: Callable[[str], None],
@@ -58,30 +53,22 @@ class FeatureLevels(LoopObserver):
         links: Callable[[], Mapping[str, Peer]],
         leader_address: Callable[[str], str],
     ) -> None:
-        """``created`` says whether this is the first process on the data directory.
+        """``record(level)`` durably stores the feature level in the data directory.
 
-        ``record(level)`` durably stores the feature level in that directory. ``founder`` names the founding in the
-        first entry, if this node writes it, and ``founded`` gets the name in the first entry that is applied.
+        ``founder`` names the founding in the first entry, if this node writes it, and ``founded`` gets the name in the
+        first entry that is applied.
         ``instances`` returns the members' instance ids, which an entry that raises the level carries along.
         """
         self._loop = loop
         self._cluster = loop.applier.cluster
         self.known = known
         self._initial_level = initial_level
-        self._created = created
-        self._absent: tuple[str, ...] = ()
-        """The voters that missed the first election.
-
-        Set only while a new cluster's level may still rise automatically.
-        """
-        self._needed = False
         self._record = record
         self._founder = founder
         self._founded = founded
         self._instances = instances
         self._links = links
         self._leader_address = leader_address
-        self._raised_in_term = 0
         self._follow()
 
     @property
@@ -89,19 +76,13 @@ class FeatureLevels(LoopObserver):
         """The level of the applied state."""
         return self._cluster.level
 
-    @property
-    def rises_on_demand(self) -> bool:
-        """Whether this is a new cluster whose level :meth:`require` can still raise."""
-        return bool(self._absent)
-
     def require(self, feature: str, level: int) -> None:
         """Raises LevelTooLow if the cluster is below ``level``, or NotLeader if this node cannot tell."""
         if self.level >= level:
             return
         loop = self._loop
         require_leader(loop, self._leader_address)
-        if loop.applier.last_applied < loop.raft.term_start_index or self._absent:
-            self._needed = True
+        if loop.applier.last_applied < loop.raft.term_start_index:
             raise NotLeader("this node was elected, but is not ready to lead yet")
         lacking = "".join(f"; {each}" for each in self._obstacles())
         raise LevelTooLow(
@@ -151,11 +132,11 @@ class FeatureLevels(LoopObserver):
         """
         links, found = self._links(), ["a membership change is in progress"] if self._members_changing() else []
         for member in self._others():
-            peer = self.known.peers.get(member)
-            if peer is None or member not in links or not links[member].connected:
+            supported = self.known.peers.get(member)
+            if supported is None or member not in links or not links[member].connected:
                 found.append(f"{member} is not connected")
-            elif peer.supported < SUPPORTED_LEVEL:
-                found.append(f"{member} supports only level {peer.supported}")
+            elif supported < SUPPORTED_LEVEL:
+                found.append(f"{member} supports only level {supported}")
         return found
 
     def _others(self) -> list[str]:
@@ -166,57 +147,32 @@ class FeatureLevels(LoopObserver):
         raft = self._loop.raft
         return raft.configuration_index > raft.commit_index or raft.configuration.is_joint
 
-    def _unmet(self) -> tuple[str, ...]:
-        return tuple(member for member in self._others() if member not in self.known.peers)
-
-    def _has_restarted(self, node: str) -> bool:
-        if node == self._loop.raft.node_id:
-            return not self._created
-        return node in self.known.peers and self.known.peers[node].boot > 1
-
-    def _common_level(self) -> int:
-        return min([SUPPORTED_LEVEL, *(peer.supported for peer in self.known.peers.values())])
-
     def first_entry_data(self) -> bytes:
-        level = min(self._initial_level or SUPPORTED_LEVEL, self._common_level())
-        if level > FIRST_LEVEL and not self._initial_level and (absent := self._unmet()):
-            return encode_change(
-                _FirstEntry(FIRST_LEVEL, FIRST_VERSIONS[FIRST_LEVEL], absent=absent, founder=self._founder())
-            )
-        first = _FirstEntry(level, FIRST_VERSIONS[level], self._instances(), founder=self._founder())
-        return encode_change(first) if level > FIRST_LEVEL else b""
+        # A voter that has not connected yet may run the previous release, which a higher level would lock out.
+        unmet = SUPPORTED_LEVEL if self._initial_level else FLOOR_LEVEL
+        common = min((self.known.peers.get(member, unmet) for member in self._others()), default=SUPPORTED_LEVEL)
+        level = max(min(self._initial_level or SUPPORTED_LEVEL, common), FLOOR_LEVEL)
+        return encode_change(_FirstEntry(level, FIRST_VERSIONS[level], self._instances(), founder=self._founder()))
+
+    def floor_entry_data(self) -> bytes:
+        """If the unapplied entries raise the level already, this entry changes nothing."""
+        return level_entry(FLOOR_LEVEL, self._instances()) if self.level < FLOOR_LEVEL else b""
 
     def _follow(self) -> None:
         if self.level > self.known.level:
             self._record(self.level)
             self.known.level = self.level
-            self._absent = ()
             _LOG.info("feature_level_raised", feature_level=self.level, index=self._cluster.state.level_index)
 
     def applied(self, entries: list[Entry], results: list[Any]) -> None:
         if entries and (first := entries[0]).index == 1 and first.kind == EntryKind.NO_OP and first.data:
             data = msgspec.json.decode(first.data, type=_FirstEntry)
-            self._absent = data.absent
             if data.founder:
                 self._founded(data.founder)
         self._follow()
 
     def restored(self, snapshot: Snapshot) -> None:
         self._follow()
-
-    def before_turn_ends(self, now: int) -> None:
-        if self._absent and (self._common_level() <= self.level or any(map(self._has_restarted, self._absent))):
-            self._absent = ()
-        if not self._absent or self._members_changing():
-            return
-        loop, term = self._loop, self._loop.raft.current_term
-        ready = loop.leads_in(term) and loop.applier.last_applied >= loop.raft.term_start_index
-        if ready and self._raised_in_term != term and (self._needed or not self._unmet()):
-            self._raised_in_term = term
-            self.propose(level_entry(self._common_level(), self._instances()), TIMEOUT_S, self._raise_ended, bool)
-
-    def _raise_ended(self, body: Any, error: BaseException | None) -> None:
-        self._raised_in_term = 0
 
 
 def _unknown() -> OutcomeUnknown:

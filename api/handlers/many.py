@@ -8,7 +8,6 @@ from operator import lt
 from typing import Any
 
 from ...base.errors import Busy, CommandInvalid, TooLarge, WrongState
-from ...base.levels import MANY_LEVEL
 from ...base.replies import Reply
 from ...outbox.dispatch.proposing import propose
 from ...outbox.state.codec import BeginCancel, check_note, encode
@@ -62,7 +61,6 @@ class ManyCalls:
         self, request: ManyRequest, reply: Reply[Decisions], rule: Callable[[Any, CommandCall], None], word: str
     ) -> None:
         tenure = self.single.leading()
-        self.single.require_level("a request about many commands", MANY_LEVEL)
         check_note(request.note)
         # Wait for the resources to become active. Right after a failover they cannot be queried, so every command that
         # the previous leader may have started would go in doubt.
@@ -71,7 +69,6 @@ class ManyCalls:
     @serves(BeginCancelling)
     def begin_cancel(self, request: BeginCancelling, reply: Reply[Empty]) -> None:
         tenure, loop, machine, bounds = self.single.leading(), self.single.loop, self.single.machine, request.bounds
-        self.single.require_level("cancelling a selection of commands", MANY_LEVEL)
         check_note(request.note)
         if request.incarnation != tenure.token.incarnation:
             raise WrongState("the cluster was restored after the commands were listed", next_step="repeat the request")

@@ -6,7 +6,6 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from ...base.errors import NotFound
-from ...base.levels import PAUSE_LEVEL
 from ...base.replies import Reply
 from ...outbox.state.codec import check_note
 from ...outbox.status import Paused
@@ -35,7 +34,6 @@ class PauseCalls:
 
     def _set(self, request: PauseRequest, reply: Reply[Paused], *, paused: bool) -> None:
         self.require_leader()
-        self.levels.require("pausing a resource", PAUSE_LEVEL)
         check_note(request.note)
         name = request.name
         if not self.has_resource(name) and name not in self.cluster.pauses:

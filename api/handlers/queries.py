@@ -11,7 +11,6 @@ from msgspec import UNSET
 from msgspec.structs import asdict
 
 from ...base.errors import NotFound, NotLeader
-from ...base.levels import DOUBT_LEVEL
 from ...base.replies import Token
 from ...base.token import FencingToken
 from ...base.values import json_or_text
@@ -73,14 +72,13 @@ class NodeQueries:
     history: Callable[[], api.HistoryStatus]
     state_machine: bool
     machine_version: Callable[[], api.MachineVersion | None]
+    stalled: Callable[[], str]
     stuck_queries: Callable[[], list[str]]
     short_retention: Callable[[], str]
     links: Callable[[], dict[str, api.Peer]]
     resources: Callable[[], dict[str, ResourceStatus]]
-    readiness: Callable[[dict[str, ResourceStatus]], dict[str, api.Check]]
-    """Returns the readiness checks, given the resources' statuses as ``resources`` returns them."""
+    readiness: Callable[[], dict[str, api.Check]]
     now_ns: Callable[[], int]
-    lacks_effect: Callable[[CommandRecord], bool]
     waiting_reason: Callable[[CommandRecord], str]
     explanation: Callable[[CommandRecord], str]
     earliest_try_ns: Callable[[CommandRecord], int | None]
@@ -127,7 +125,7 @@ class NodeQueries:
             history=self.history(),
             state_machine=self.state_machine,
             machine=self.machine_version(),
-            stalled=self.loop.applier.stalled,
+            stalled=self.stalled(),
             stuck_queries=self.stuck_queries(),
             short_retention=self.short_retention(),
             role=raft.role.value,
@@ -158,7 +156,7 @@ class NodeQueries:
             resources=resources,
             sources=self.sources(),
             findings=findings,
-            readiness=self.readiness(resources),
+            readiness=self.readiness(),
             undefined={
                 name: len(waiting)
                 for name, waiting in self.machine.pending.items()
@@ -228,6 +226,7 @@ class NodeQueries:
             forgotten=machine.forgotten,
             retention_ns=machine.retention.age_limit_ns,
             retention_count=machine.retention.ended_max,
+            reuse_after_ns=machine.retention.reuse_after_ns,
             done_watermark=machine.done_watermark,
             forgotten_ids_ns=machine.forgotten_ids_ns,
             cluster_time_ns=machine.cluster_time_ns,
@@ -332,10 +331,7 @@ class NodeQueries:
         term = self.loop.raft.current_term
         start = incarnation_start(self.machine, self.incarnation, term, self.loop.cluster_time_ns())
         doubt = may_have_been_applied(self.machine, command, term, start)
-        if self.machine.level < DOUBT_LEVEL and doubt is Doubt.EARLIER_LEADER and not command.attempt:
-            # Earlier releases show a command with an unknown effect as never started, and their clusters keep that.
-            return not self.lacks_effect(command)
-        return bool(doubt)
+        return doubt not in (Doubt.NONE, Doubt.LOST_ID)  # The field is about the attempts of this command only.
 
     @serves(ListCommands)
     def command_list(self, request: ListCommands) -> CommandPage:

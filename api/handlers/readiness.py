@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from ...outbox.status import ResourceActivation, ResourceStatus
+from ...outbox.status import ResourceActivation
 from ...raft.core.events import Role
 from ...raft.node.loop import RaftLoop
 from ..findings import DESCRIPTORS_CHECK
@@ -16,7 +16,7 @@ from ..status import Check, resource_check
 
 def readiness(
     loop: RaftLoop,
-    resources: Mapping[str, ResourceStatus | ResourceActivation],
+    resources: Mapping[str, ResourceActivation],
     *,
     draining: bool,
     keeps_pace: bool,

@@ -8,7 +8,7 @@ when it applies it. That includes an unknown version: a new one needs a new feat
 first.
 
 A client, or a node that forwards a proposal, may wrap the entry with the command's dispensable fields (``fields.py``).
-The leader checks the fields and appends only the entry. A leader of an earlier release refuses the wrapped form.
+The leader checks the fields and appends only the entry.
 """
 
 from __future__ import annotations
@@ -40,11 +40,11 @@ SNAPSHOT_MAGIC = b"fpm"
 """How the snapshot of an application's state machine starts, in every format version."""
 
 
-class Retention(NamedTuple):
+class ProposalRetention(NamedTuple):
     """How long proposal ids are remembered. The oldest expire when their number or age is exceeded.
 
-    The limits are stored with each proposal, so all nodes expire the same ids. ``ProposalRetention`` is another name
-    for this class; the retention of outbox commands is in :class:`NodeSettings`.
+    The limits are stored with each proposal, so all nodes expire the same ids. The retention of outbox commands
+    is in :class:`NodeSettings`.
     """
 
     ids: int = 100_000
@@ -55,21 +55,18 @@ class Retention(NamedTuple):
     """Maximum age, in cluster time."""
 
 
-ProposalRetention = Retention
-
-
-def checked_retention(given: Retention) -> Retention:
+def checked_retention(given: ProposalRetention) -> ProposalRetention:
     """The limits as the whole numbers that an entry can hold. Raises :class:`ConfigurationError`."""
     limits = (given.ids, given.result_bytes, given.seconds)
     if not all(limit >= 1 for limit in limits):
-        raise ConfigurationError(f"every Retention limit must be at least 1, not {limits}")
-    return Retention(*(int(min(limit, sys.maxsize)) for limit in limits))
+        raise ConfigurationError(f"every ProposalRetention limit must be at least 1, not {limits}")
+    return ProposalRetention(*(int(min(limit, sys.maxsize)) for limit in limits))
 
 
 class Envelope(msgspec.Struct, array_like=True, forbid_unknown_fields=True, frozen=True):
     operation_id: str
     """Empty if the proposal is not deduplicated."""
-    retention: Retention | None
+    retention: ProposalRetention | None
     command: bytes
 
 

@@ -60,7 +60,7 @@ class AttemptTransaction:
         return await self._transact(call)
 
     def _may_repeat(self, call: Call, error: Exception) -> bool:
-        # Once the commit has begun, only the ledger can tell: the error may come from a callback that ran after it.
+        # Never repeat once the commit has begun, because it may have succeeded and only a callback have failed.
         if call.phase is Phase.COMMITTING or self._rolled_back or isinstance(error, Permanent | Retryable):
             return False
         return self.opened is not None and not self.opened.inherited and is_conflict(error)
@@ -75,7 +75,7 @@ class AttemptTransaction:
                     await self.opened.record(leader, attempt, outcome.result)
                     call.advance(Phase.COMMITTING)
         finally:
-            if self._rolled_back and call.interruption:  # settle() may have come too early to leave a record.
+            if self._rolled_back and call.interruption:  # Record the doubt here, since settle() may have run too early.
                 await ledger.leave_unfinished(self.watch, leader, attempt)
         self.committed = outcome
         return outcome
@@ -90,12 +90,12 @@ class AttemptTransaction:
         self.slot.leave()
 
     async def settle(self, end: CallEnd, ordinary: AttemptOutcome) -> AttemptOutcome:
-        """Raises as :meth:`DatabaseLedger.settle` does."""
+        """Find the outcome of the attempt. Raises as :meth:`DatabaseLedger.settle` does."""
         if self.committed:
             return self.committed
         if isinstance(refusal := self.opened.refusal if self.opened else end.error, OtherServer):
             raise refusal
-        slot = None if self.slot.has_call else self.slot  # With the same slot, the look-up waits for no other handler.
+        slot = None if self.slot.has_call else self.slot  # Reuse a free slot, so as to wait for no handler.
         if slot is None:
             self.leave()
         try:
@@ -114,5 +114,5 @@ class AttemptTransaction:
             self.slot.leave()
             if self.ledger.claimed == self.leader:
                 with suppress(ResourceUnavailable):
-                    await self.ledger.claim(self.leader, self.attempt)  # It is refused too, and records that.
+                    await self.ledger.claim(self.leader, self.attempt)  # This fails too, and records the refusal.
             raise

@@ -29,7 +29,7 @@ async def borrow(stack: AsyncExitStack, connect: Callable[[], Any], *, awaits: b
     if lends and not hasattr(made, "close"):  # It is a pool's context manager, or the like.
         return _unscoped(stack, await stack.enter_async_context(made) if awaits else stack.enter_context(made))
     connection = await resolved(made)
-    # Django's connections are renewed around every call, as for any handler.
+    # Django's connection is not closed here, because it is renewed around every handler's call anyway.
     if hasattr(connection, "close") and not is_django(connection):
         stack.push_async_callback(lambda: resolved(_give_back(connect, connection)))
     return connection
@@ -51,7 +51,7 @@ def driver_finder(connection: Any, own: Callable[[], Any]) -> Callable[[], Any]:
     if is_django(connection):
         from django.db import connections
 
-        wrapper = connections[connection.alias]  # The object django.db.connection differs from thread to thread.
+        wrapper = connections[connection.alias]  # Look it up now, since each thread has its own.
         return lambda: wrapper.connection
     if not is_instance(connection, "sqlalchemy", "Session", "Connection", "AsyncSession", "AsyncConnection"):
         return lambda: connection
@@ -62,7 +62,7 @@ def driver_finder(connection: Any, own: Callable[[], Any]) -> Callable[[], Any]:
         if is_instance(found, "sqlalchemy", "Session"):
             if thread and (pinged := _pinged_on(thread)):
                 return pinged
-            # An application's listener is sending the first statement.
+            # Our own statement has not come yet, but an application's listener has opened the connection.
             [found] = {each for each, *_ in found.get_transaction()._connections.values()}
         return found._dbapi_connection.driver_connection
 
@@ -78,7 +78,7 @@ def _pinged_on(thread: int) -> Any:
 
 
 def _give_back(connect: Any, connection: Any) -> Any:
-    """The pools of psycopg and psycopg2 count a connection from ``getconn`` as taken, even after it was closed."""
+    """Return the connection to its psycopg pool, which would count a closed one as taken. Close any other."""
     if is_instance(connection, "psycopg", "BaseConnection", "connection"):
         method = getattr(connect, "func", connect)
         is_getconn = getattr(method, "__name__", "") == "getconn"

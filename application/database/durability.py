@@ -15,19 +15,15 @@ from ...base.fsync import fsync
 from ...sources.drivers import Steps
 
 _OFF, _FULL, _EXTRA = 0, 2, 3
-NEVER_SYNCED = (
-    "its SQLite connection has synchronous=OFF, so a power failure can undo commands that have succeeded; "
-    "set PRAGMA synchronous=NORMAL"
-)
 
 
 def never_syncs() -> Steps[bool]:
-    """Whether SQLite does not even keep its writes in order. No later sync can make up for that."""
+    """Whether SQLite never syncs. It then does not keep its writes in order, so our later sync cannot help."""
     return (yield "PRAGMA synchronous", ()) == [(_OFF,)]
 
 
 def left_unsynced() -> Steps[str]:
-    """The file or directory whose change is the commit, if SQLite will not sync it. Otherwise it is empty."""
+    """The file or directory that we must sync to make the commit durable. Empty if none needs that."""
     [(level,)] = yield "PRAGMA synchronous", ()
     [(mode,)] = yield "PRAGMA journal_mode", ()
     if level == _OFF or level >= (_EXTRA if mode == "delete" else _FULL):
@@ -45,7 +41,7 @@ def sync(path: str) -> None:
         finally:
             os.close(descriptor)
     except OSError as error:
-        # SQLite deletes its log only after it has synced the database. It also accepts that a directory may not be
-        # readable, and that some file systems cannot sync one.
+        # These errors are harmless. SQLite deletes its log only after it has synced the database, and it too accepts a
+        # directory that cannot be read or synced.
         if error.errno not in (errno.ENOENT, errno.EACCES, errno.EINVAL):
             raise

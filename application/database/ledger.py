@@ -13,7 +13,8 @@ from ...base.logs import get_logger
 from ...base.mailbox import Mailbox
 from ...base.token import FencingToken
 from ...outbox.capabilities import Occupied, Success
-from ...outbox.resource import Attempt, AttemptOutcome, AttemptStatus, Found, StoredFence
+from ...outbox.first_use import FirstUse
+from ...outbox.resource import Attempt, AttemptOutcome, AttemptStatus, Guarantee, QueryStatus, StoredFence
 from ...outbox.sighting import Sighting
 from ...outbox.status import Exposure
 from ...resources.common.errors import OtherServer, as_outage, misconfigured, other_server, unavailable
@@ -28,7 +29,7 @@ from ...resources.python.handler import HandlerRecord
 from ...resources.python.runner import Leader
 from ...sources.drivers import Steps
 from .connections import resolved
-from .durability import NEVER_SYNCED, never_syncs
+from .durability import never_syncs
 from .lender import Lender
 from .schema import GRANTS
 from .scripts import is_conflict, sqlstate
@@ -40,7 +41,7 @@ from .watch import Watch
 
 T = TypeVar("T")
 _Work = Callable[[Transaction, str], Awaitable[T]]
-"""It is given a prepared transaction and its server."""
+"""A function that gets a prepared transaction and the name of its server."""
 
 ROLLBACK_S = 0.5
 """How long a cancelled call waits for its rollback, which goes on in the background if the database does not answer."""
@@ -52,7 +53,7 @@ A driver that is cancelled while it opens or closes a connection may not clean u
 """
 
 SLOT_WAIT_S = 5.0
-"""How long the ledger's own work waits for a slot. It ends before the leader's timeout, which would mean an outage."""
+"""How long the ledger's own work waits for a slot. It is below the leader's timeout, which would report an outage."""
 
 DISCARDS_MAX = 8
 """After a failover, one call discards at most this many connections to the old server. A pooler may have more."""
@@ -76,10 +77,9 @@ class DatabaseLedger:
         self.is_sqlite = False
         self.role = "none"
         """On PostgreSQL, the setting ``role`` in the ledger's own transactions, which no hook surrounds."""
-        self.warning = ""
-        """Why the guarantee is weaker than it should be. Readable from any thread."""
         self.claimed: Leader | None = None
         """The leader for whom this process has claimed the ledger."""
+        self.first_use = FirstUse(name, Guarantee.FENCED)
         self._name = name
         self._connect, self._slots, self._watches = lender.connect, lender.slots, lender.watches
         self._installed = False
@@ -92,8 +92,16 @@ class DatabaseLedger:
         return [] if self.is_sqlite else await self.call(LedgerSteps.exposures)
 
     async def claim(self, leader: Leader, *attempts: Attempt) -> StoredFence | None:
-        """Raise the fence, and return the previous one. If it refuses, the record of that names ``attempts``."""
-        return self._judged(await self.call(LedgerSteps.claim, leader, attempts), leader, len(attempts))
+        """Raise the fence, and return the previous one. A refusal is recorded with ``attempts``, and raised."""
+        return self._judged(await self.call(self._claim, leader, attempts), leader, len(attempts))
+
+    def _claim(
+        self, steps: LedgerSteps, leader: Leader, attempts: Sequence[Attempt]
+    ) -> Steps[StoredFence | FenceError | None]:
+        """Claim, unless the SQLite file was lost. ``connect`` creates it anew, so only a missing fence shows that."""
+        if self.is_sqlite and self.first_use.needs_fence and (yield from steps.claimed_fence()) is None:
+            raise self.first_use.refusal("its SQLite file is a new or another database, without this resource's fence")
+        return (yield from steps.claim(leader, attempts))
 
     async def release(self, leader: Leader, owner: str) -> bool:
         return await self.call(LedgerSteps.release, leader, owner)
@@ -107,7 +115,7 @@ class DatabaseLedger:
         return pruned.more
 
     def note_left(self, left: str) -> None:
-        """Each call of a worker repeats which server was left, since the leader's question reaches only one worker."""
+        """Note a server that was left. Every call repeats it, since the leader's question reaches only one worker."""
         self._watches.leave(left)
 
     async def find_server(self, left: str) -> str:
@@ -116,13 +124,13 @@ class DatabaseLedger:
             return ""
         self._watches.leave(left or self._watches.left)
         server: str = await self._read("", lambda _, server: resolved(server))
-        if not left and server == self._watches.left:  # The address has moved back.
+        if not left and server == self._watches.left:  # The address leads to that server again, so use it.
             self._watches.leave("")
         return server
 
     async def look_up_successes(
         self, cluster: str, claimed: FencingToken | None, successes: Sequence[Success], server: str = ""
-    ) -> list[Found]:
+    ) -> list[QueryStatus]:
         rows = await self._read(server, lambda opened, _: opened.run(LedgerSteps.find_missing, successes))
         return judge_successes(successes, rows, cluster, claimed)
 
@@ -135,7 +143,7 @@ class DatabaseLedger:
             except FencepostError as error:
                 if isinstance(error.__cause__, Interrupted | None):
                     raise
-            return await self._call(read)  # A pool discards a dead connection only after that connection has failed.
+            return await self._call(read)  # Try again, now that a pool has dropped a dead connection.
 
     async def sight(self, *, watch: bool) -> Sighting:
         return await self._read("", lambda opened, _: sight(self._name, opened, watch=watch))
@@ -147,7 +155,7 @@ class DatabaseLedger:
         return await self._call(lambda watch: self._transact(watch, server, steps, *arguments), slot)
 
     async def _call(self, transact: Callable[[Watch], Coroutine[Any, Any, T]], slot: Slot | None = None) -> T:
-        """``slot`` is one that the caller has already, and that has no call."""
+        """Run ``transact`` in a slot. The caller may pass one of its own, if no call is using it."""
         if slot is None:
             if (slot := await self._slots.take(SLOT_WAIT_S, first=True)) is None:
                 raise self._no_slot()
@@ -225,7 +233,7 @@ class DatabaseLedger:
         except FencepostError as failure:
             if not (rolled_back or committing):
                 raise
-            if isinstance(failure, OtherServer) and not rolled_back:  # It cannot tell what the first has committed.
+            if isinstance(failure, OtherServer) and not rolled_back:  # This server cannot know of the commit.
                 raise other_server(f"{failure.message}, and a commit is unconfirmed", Outcome.UNKNOWN) from failure
             return ENDED if rolled_back else unknown(f"its commit is unconfirmed: {ordinary.error}")
         if started and ordinary.status in (AttemptStatus.FAILED, AttemptStatus.RETRY):
@@ -239,7 +247,7 @@ class DatabaseLedger:
 
     async def claim_for(self, watch: Watch, leader: Leader, attempt: Attempt) -> None:
         """Claim before this process's first attempt of a term, since the leader's claim reaches only one worker."""
-        self._judged(await self._transact(watch, attempt._server, LedgerSteps.claim, leader, [attempt]), leader, 1)
+        self._judged(await self._transact(watch, attempt._server, self._claim, leader, [attempt]), leader, 1)
 
     async def leave_unfinished(self, watch: Watch, leader: Leader, attempt: Attempt) -> None:
         """Try to record that the command may be partly applied, so that its handler is not called again."""
@@ -261,7 +269,7 @@ class DatabaseLedger:
                     if not opened.is_sqlite:
                         self._slots.widen()
                     return await work(opened, await opened.prepare(server, discards=discards < DISCARDS_MAX))
-            except Exception:  # It is raised again, unless we have caused it.
+            except Exception:  # Try again only if we have caused the error by discarding the connection.
                 if watch.discards == discards or discards >= DISCARDS_MAX or watch.is_given_up:
                     raise
 
@@ -271,10 +279,10 @@ class DatabaseLedger:
             self.role = await opened.run(LedgerSteps.role)
             return opened.is_sqlite and await opened.run(lambda _: never_syncs())
 
-        unsafe = await self._run(watch, install, server)
-        if unsafe and not self.warning:
-            _log.warning("commits_not_synced", resource=self._name, reason=NEVER_SYNCED)
-        self.warning, self._installed = NEVER_SYNCED if unsafe else "", True
+        if await self._run(watch, install, server):
+            why = "its SQLite connection has synchronous=OFF, so a power failure could undo commands that succeeded"
+            raise unavailable(self._name, why, "set PRAGMA synchronous=NORMAL")
+        self._installed = True
 
     def _judged(self, found: StoredFence | FenceError | None, leader: Leader, attempts: int) -> StoredFence | None:
         if isinstance(found, FenceError):

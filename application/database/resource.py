@@ -8,7 +8,7 @@ from typing import Any
 
 from ...base.token import FencingToken
 from ...outbox.capabilities import Success
-from ...outbox.resource import Attempt, AttemptOutcome, Fence, Found, Guarantee, StoredFence
+from ...outbox.resource import Attempt, AttemptOutcome, Fence, Guarantee, QueryStatus, StoredFence
 from ...outbox.sighting import Sighting
 from ...resources.common.adapter import LocalFenceAdapter, fence_of
 from ...resources.common.errors import misconfigured
@@ -33,14 +33,11 @@ class DatabaseResource(PythonResource):
         self.concurrency = runner.concurrency
         self.absence_is_final = True
         self._runner = runner
-
-    @property
-    def status_warning(self) -> str:
-        return self._runner.ledger.warning
+        self._first_use = runner.ledger.first_use
 
     async def open(self) -> None:
         """Connect, and create the ledger. Raises :class:`ConfigurationError` or :class:`ResourceUnavailable`."""
-        self._runner.load()  # Nothing is imported, so this need not wait for a thread.
+        self._runner.load()  # This imports nothing, so it cannot block the loop.
         self._runner.start()
         await self._runner.ledger.fence()
         self.concurrency = self._runner.concurrency
@@ -55,7 +52,7 @@ class DatabaseResource(PythonResource):
         return fence_of(before)
 
     async def _call_handler(self, token: FencingToken, holder: str, attempt: Attempt) -> AttemptOutcome:
-        """The handler's timeout begins once it has a slot."""
+        """Run the handler in a transaction. Its timeout begins only once it has a slot."""
         leader = Leader(self._cluster_id, token, holder)
 
         def begin(transaction: TransactionStep) -> Call | AttemptOutcome:
@@ -82,7 +79,7 @@ class DatabaseResource(PythonResource):
     async def _find_server(self, left: str = "") -> str:
         return await self._runner.ledger.find_server(left)
 
-    async def _look_up_successes(self, successes: Sequence[Success], server: str = "") -> list[Found]:
+    async def _look_up_successes(self, successes: Sequence[Success], server: str = "") -> list[QueryStatus]:
         claimed = self._fence.token if self._fence else None
         return await self._runner.ledger.look_up_successes(self._cluster_id, claimed, successes, server)
 

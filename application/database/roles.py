@@ -11,7 +11,7 @@ from functools import cache
 
 _USER, _ROLE = "session_authorization", "role"
 _OTHERS = ("search_path", "statement_timeout")
-"""These could make a statement of the ledger fail too, or a trigger that the application has put on its tables."""
+"""The ledger restores these too, since a handler's values could fail its statements or the triggers on its tables."""
 _LENT, _LEFT = "fencepost.lent_", "fencepost.left_"
 """The prefixes for the settings with which the handler got the transaction, and those with which it returned."""
 
@@ -25,12 +25,12 @@ def _remember(prefix: str) -> str:
 
 
 def _recall(prefix: str, name: str) -> str:
-    """After a handler's RESET ALL the value is NULL, for which ``set_config`` takes the default."""
+    """SQL for a remembered setting. After a handler's RESET ALL it is NULL, so ``set_config`` takes the default."""
     return f"nullif(current_setting('{prefix}{name}'), '')"
 
 
 def _return_to(prefix: str, take_role: str) -> str:
-    """Setting the user resets the role, so it comes first."""
+    """SQL that restores the remembered settings. The user comes first, because setting it resets the role."""
     user = _recall(prefix, _USER)
     others = ", ".join(_set(name, _recall(prefix, name)) for name in _OTHERS)
     return f"CASE WHEN {user} <> session_user THEN {_set(_USER, user)} END, {take_role}, {others}"
@@ -38,7 +38,7 @@ def _return_to(prefix: str, take_role: str) -> str:
 
 BACK_TO_HOOKS = _set(_ROLE, _recall(_LENT, _ROLE))
 BACK_TO_HANDLER = _return_to(_LEFT, _set(_ROLE, _recall(_LEFT, _ROLE)))
-"""Both are output columns. A statement that has them runs with the ledger's rights, which are checked at its start."""
+"""Output columns that switch the role back. Their statement keeps the ledger's rights, which are checked first."""
 
 
 @cache

@@ -35,7 +35,7 @@ class DatabaseRunner(HandlerRunner):
 
     @property
     def concurrency(self) -> int:
-        """SQLite has only one writer."""
+        """How many handlers may run at once. With SQLite it is one, because there is only one writer."""
         return 1 if self.ledger.is_sqlite else self._concurrency
 
     def start(self) -> ThreadPoolExecutor:

@@ -12,7 +12,7 @@ GRANTS = (
     "GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA fencepost TO {role}"
 )
 FIND_TABLES = "SELECT 1 FROM pg_catalog.pg_tables WHERE schemaname = 'fencepost' AND tablename = 'format'"
-"""Unlike ``to_regclass``, it does not make the session remember an absence while another one creates the tables."""
+"""This avoids ``to_regclass``, which would cache the tables' absence while another session creates them."""
 
 
 def statements(dialect: str, *, in_migration: bool = False) -> list[str]:
@@ -39,7 +39,7 @@ END $ledger$"""
 
 
 def forgetting(dialect: str, clusters: str) -> dict[str, str]:
-    """By table, the statements after which the ledger is as new for the clusters that the query ``clusters`` gives."""
+    """For each table, the statement that erases the clusters which the query ``clusters`` selects."""
     prefix = sqlite.TABLE_PREFIX if dialect == "sqlite" else f"{postgres.SCHEMA_NAME}."
     resources = f"SELECT resource FROM {prefix}fence WHERE cluster IN ({clusters})"
     tables = [prefix + each for each in ("claims", "operations", "lanes", "refusals", "fence")]

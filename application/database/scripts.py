@@ -33,7 +33,7 @@ _BOUNDS = PostgresBounds()
 _IDLE = "set_config('idle_in_transaction_session_timeout', '{}', true) AS idle"
 NO_LONG_WAITS = f"""SELECT ({DURABLE}) AS durable, {_IDLE.format(_BOUNDS.idle_ns // 1_000_000)},
     set_config('lock_timeout', '{_BOUNDS.lock_ns // 1_000_000}', true)"""
-"""Makes the commit durable. The server also ends a frozen holder of the fence before a claim gives up waiting."""
+"""Makes the commit durable, and sets timeouts so that a frozen holder of the fence is ended before a claim gives up."""
 
 _PLAIN = re.compile(r"[A-Za-z0-9 _./:@#+=-]*")
 

@@ -30,14 +30,14 @@ async def send(driver: Any, script: str) -> bool | None:
 
 
 def _can_use_libpq(driver: Any) -> bool:
-    """libpq blocks its thread, which greenlets share. Only psycopg knows how to begin a transaction with options."""
+    """Whether to call libpq directly. That would block all greenlets, and ignore psycopg's transaction options."""
     if not is_instance(driver, "psycopg", "Connection") or "gevent" in sys.modules or "eventlet" in sys.modules:
         return False
     return (driver.isolation_level, driver.read_only, driver.deferrable) == (None, None, None)
 
 
 def _through_libpq(driver: Any, script: str) -> bool:
-    """This takes a third of a cursor's processor time, and saves the round trip of BEGIN."""
+    """Send through libpq, which takes a third of a cursor's processor time, and saves the round trip of BEGIN."""
     from psycopg import errors, pq
 
     begin = "" if driver.pgconn.transaction_status or driver.autocommit else "BEGIN;"

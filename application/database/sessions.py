@@ -18,12 +18,12 @@ from ...base.foreign import is_instance
 
 @dataclass
 class SessionWatch:
-    """Its listeners are removed when ``stack`` ends. All of it runs in SQLAlchemy's synchronous world."""
+    """Listens to a session until ``stack`` ends. Its methods are synchronous, also with an async session."""
 
     stack: ExitStack
     before_statement: Callable[[], None]
     before_commit: Callable[[], None]
-    """These two raise to refuse."""
+    """These two callbacks refuse the statement or the commit by raising."""
     withhold_result: Callable[[Any], None]
     """Makes the record unfinished again. It is given the ledger's connection."""
     own: Any = None
@@ -36,7 +36,7 @@ class SessionWatch:
         if is_instance(target, "sqlalchemy", "Session"):
             self.own = target.connection()
             self._listen(target, "after_begin", lambda _, __, connection: self._joined(connection))
-            for connection, *_ in context._connections.values():  # A hook may have used the session.
+            for connection, *_ in context._connections.values():  # A hook may have opened some already.
                 self._joined(connection)
         self._listen(self.own, "commit", self._committing)
         self._listen(self.own, "before_cursor_execute", lambda *_: self.before_statement())
@@ -60,12 +60,12 @@ class SessionWatch:
             others, self._others = self._others, set()
             if written := [each for each in others if _may_have_written(each)]:
                 for each in written:
-                    if each.dialect.name == "postgresql":  # A refusal at this point still rolls everything back.
+                    if each.dialect.name == "postgresql":  # Check now, while a failure can still undo everything.
                         each.exec_driver_sql("SET CONSTRAINTS ALL IMMEDIATE")
                 self.withhold_result(self.own)
                 self.own.connection.commit()
         except BaseException:
-            connection.connection.rollback()  # SQLAlchemy assumes that a failed commit has ended the transaction.
+            connection.connection.rollback()  # SQLAlchemy would not roll back after a failed commit.
             raise
 
 

@@ -18,7 +18,7 @@ async def sight(name: str, opened: Transaction, *, watch: bool) -> Sighting:
     file, progress = await opened.run(lambda _: _read_sqlite())
     if not file:
         return Sighting()  # The database is in memory.
-    # A handler's connection may be open only while the handler runs.
+    # Seeing no user proves nothing here, because a handler's connection may be open only while the handler runs.
     return sqlite.sight(name, Path(file), watch=watch)._replace(progress=progress, shows_users=False)
 
 

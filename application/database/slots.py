@@ -14,7 +14,7 @@ from weakref import WeakSet
 
 
 class Slot:
-    """It is free again when its taker has left it, and its call has really ended. Thread-safe."""
+    """A slot is free again once its taker has left it and its call has really ended. Thread-safe."""
 
     def __init__(self, slots: Slots) -> None:
         self.has_call = False
@@ -37,7 +37,7 @@ class Slot:
 
     @property
     def _is_abandoned(self) -> bool:
-        """The tasks of a closed loop never end, and never use their connection again."""
+        """Whether the slot can be reclaimed, because its loop is closed and no thread still uses its connection."""
         return self._loop.is_closed() and not (self.has_call and self._on_thread)
 
 
@@ -47,10 +47,10 @@ class Slots:
     def __init__(self, name: str, concurrency: int) -> None:
         self.limit = 1
         self._name, self._concurrency = name, concurrency
-        self._lock = threading.RLock()  # The garbage collector may end a task, and so leave a slot, at any point.
+        self._lock = threading.RLock()  # The garbage collector may end a task that re-enters this lock.
         self._taken: set[Slot] = set()
         self._waiting: tuple[dict[Slot, asyncio.Future[None]], ...] = {}, {}
-        """The ledger's requests, and those of handlers."""
+        """Two queues: the ledger's requests, and then those of handlers."""
         self._threads: ThreadPoolExecutor | None = None
         self._users: WeakSet[object] = WeakSet()
 
@@ -60,13 +60,13 @@ class Slots:
         return sum(each._is_left for each in self._taken.copy()) >= self.limit
 
     def widen(self) -> None:
-        """The database is not SQLite, so it can have more than one transaction that writes."""
+        """Allow the full concurrency, once the database is known not to be SQLite with its single writer."""
         if self.limit < self._concurrency:
             self.limit = self._concurrency
             self._grant()
 
     async def take(self, wait_s: float, *, first: bool = False) -> Slot | None:
-        """None if no slot became free in time. Otherwise the caller must leave it."""
+        """Wait for a slot, which the caller must leave. Returns None if none became free in time."""
         slot, queue = Slot(self), self._waiting[not first]
         with self._lock:
             if len(self._taken) < self.limit and not any(self._waiting):

@@ -91,7 +91,7 @@ class LedgerSteps:
         return str(server)
 
     def server(self) -> Steps[str]:
-        """The server that answers. SQLite has none."""
+        """The name of the server that answers; empty for SQLite."""
         return "" if self._sqlite else str((yield postgres.READ_SERVER, ())[0][0])
 
     def install(self) -> Steps[None]:
@@ -118,6 +118,11 @@ class LedgerSteps:
         rows = yield self._sql(self._tables.READ_FENCE + ("" if self._sqlite else lock), self._name)
         return fence_in(self._name, rows[0] if rows else None)[0]
 
+    def claimed_fence(self) -> Steps[StoredFence | None]:
+        """Read the fence in a transaction that will go on to write."""
+        yield from self._lock()
+        return (yield from self.fence())
+
     def claim(self, leader: Leader, attempts: Sequence[Attempt] = ()) -> Steps[StoredFence | FenceError | None]:
         """Raise the fence, and return the previous one. A refusal is returned too, so that its record can commit."""
         if self._sqlite:
@@ -126,9 +131,9 @@ class LedgerSteps:
             yield postgres.ADVANCE_SEQUENCES, ()
         stored = yield from self.fence()
         try:
-            # Lock only to raise the fence. Every worker claims, and the current term's commits hold the row.
+            # Lock only if the fence must rise. Otherwise each worker's claim would wait for this term's commits.
             if check_fence(self._name, stored, *leader):
-                yield from self._lock()  # The first claim finds no row to lock.
+                yield from self._lock()  # A first claim has no row to lock, so take this lock too.
                 stored = yield from self.fence(" FOR UPDATE")
             if check_fence(self._name, stored, *leader):
                 yield from self._raise_fence(leader)
@@ -165,7 +170,7 @@ class LedgerSteps:
     def look_up(self, leader: Leader, attempt: Attempt) -> Steps[Known | None]:
         """Wait for any open transaction of the command, check the token, and return the command's record."""
         yield from self._take_turn(leader, attempt)
-        if self._sqlite:  # If a handler's SQL has committed its pass, the guards would let every writer through.
+        if self._sqlite:  # Revoke a pass that a handler's SQL has committed, or any writer could use it.
             yield guard.LEAVE, ()
         known = yield from self._record(attempt)
         return None if known == _BAR else known
@@ -233,7 +238,7 @@ class LedgerSteps:
         yield self._sql(_WRITE_RESULT, result, attempt.operation_id, self._name)
 
     def _write(self, leader: Leader, attempt: Attempt, *, replace: bool) -> Steps[None]:
-        """Write an unfinished record. It gets a new sequence number, which SQLite would not give after a DELETE."""
+        """Write an unfinished record with a new sequence number, which SQLite might reuse after a DELETE."""
         if replace and not self._sqlite:
             yield self._sql(_DELETE_RECORD, attempt.operation_id, self._name)
         insert = _WRITE_RECORD.replace("INSERT", "REPLACE") if replace and self._sqlite else _WRITE_RECORD
@@ -248,8 +253,8 @@ class LedgerSteps:
     def _record(self, attempt: Attempt) -> Steps[Known | None]:
         """Read the command's record. On PostgreSQL, believe it only once this transaction has committed.
 
-        A standby, which may lag, refuses the lock. The lock also makes the commit wait for a synchronous standby. That
-        one may lack the record, since a transaction whose own wait was cancelled is visible at once.
+        The row lock makes a standby, which may lag, refuse the read. It also makes our commit wait for a synchronous
+        standby, which may still lack the record if the writer's own wait was cancelled.
         """
         in_hex = "hex({})" if self._sqlite else "encode({}, 'hex')"
         sql = _READ_RECORD.format(*map(in_hex.format, Known._fields)) + ("" if self._sqlite else " FOR SHARE")

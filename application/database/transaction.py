@@ -56,15 +56,15 @@ class Transaction:
         self.withheld: tuple[Attempt, bytes] | None = None
         """A result that must be written after the commit, because that includes other databases."""
         self.inherited = is_instance(connection, "sqlalchemy", *_SQLALCHEMY) and connection.in_transaction()
-        """It was open already. An around hook may have prepared it, and would not prepare a second one."""
+        """Whether the transaction was open already. It is then not repeated, since a hook may have prepared it."""
         self._lent_idle = not is_instance(connection, "sqlalchemy", *_SQLALCHEMY) and (
             is_django(connection) or _is_idle(connection)
         )
-        """No statement of the application comes before ours. With SQLAlchemy, a listener can always send one."""
+        """Whether our statements are sure to be the first. With SQLAlchemy, a listener can always come earlier."""
         self.rolled_back = False
-        """The handler's SQL has ended the transaction, so its later statements may have committed by themselves."""
+        """Whether the handler's SQL has ended the transaction, so that later statements may have committed alone."""
         self.refusal: OtherServer | None = None
-        """It is kept here, because the rollback or a hook may raise another exception instead."""
+        """The refusal of a wrong server. It is kept here, because the rollback or a hook may raise something else."""
         stack.callback(watch.release)
         watch.hold(driver_finder(connection, lambda: self._session and self._session.own))
 
@@ -84,7 +84,7 @@ class Transaction:
             self.refusal = error
         if discards and found and wanted != found == self._watch.watches.left:
             self._watch.discard()
-            with suppress(Exception):  # A driver, and so its pool, learns of a closed socket only by using it.
+            with suppress(Exception):  # Use the closed socket, so that the driver and its pool notice.
                 await self.run(LedgerSteps.server)
             raise self.refusal or ConnectionError(f"server {found} no longer has the database's address")
         if self.refusal:
@@ -106,7 +106,7 @@ class Transaction:
         self._attempt, self._role = attempt, role
         self._stack.enter_context(lent_to_handler(self._database.driver, leader.cluster_id, attempt))
         if is_instance(self._driver, "asyncpg", "Connection") and _is_idle(self._driver):
-            await self.run(LedgerSteps.one_by_one, ["SELECT 1"])  # SQLAlchemy sends BEGIN with its first statement.
+            await self.run(LedgerSteps.one_by_one, ["SELECT 1"])  # This makes SQLAlchemy send its BEGIN.
         if not self.is_sqlite and await self._send(
             scripts.before_handler(self._resource, leader, attempt, timeout_s, role)
         ):
@@ -147,7 +147,7 @@ class Transaction:
         script = scripts.after_handler(self._resource, leader, attempt, result, self._role, lent_idle=self._lent_idle)
         try:
             holds_fence = await self._send(script)
-        except Exception as error:  # It is raised again.
+        except Exception as error:
             self.rolled_back = scripts.sqlstate(error) == scripts.NO_SUCH_CURSOR
             raise
         if not holds_fence:
@@ -179,7 +179,7 @@ class Transaction:
         """Begin in the way that makes the driver refuse a handler's ``commit()``, and any write after a rollback."""
         connection, stack = self.connection, self._stack
         if is_instance(connection, "sqlalchemy", *_SQLALCHEMY):
-            listeners = stack.enter_context(ExitStack())  # Those that are added later must outlast the commit too.
+            listeners = stack.enter_context(ExitStack())  # This ends last, so listeners outlast the commit.
             watch = SessionWatch(listeners, self._require_open, self._refuse_commit_of_handler, self._withhold_result)
             self._session = watch
             context, self._driver = await self._synchronously(watch.begin)
@@ -241,7 +241,7 @@ class Transaction:
         return execute(*statement)
 
     def _require_open(self) -> None:
-        """Once a handler's SQL has ended the transaction, a further statement could commit without a record."""
+        """Refuse a statement once the handler's SQL has ended the transaction, since it could commit unrecorded."""
         if self._lent and _is_idle(self._driver):
             raise RuntimeError("the handler's own SQL has ended its transaction")
 
@@ -292,10 +292,10 @@ async def transaction(
         await (opened.begin_reading() if reading else opened.begin())
         stack.push(remember)
         if opened.is_sqlite:
-            watch.release()  # It has no socket.
+            watch.release()  # SQLite has no socket to watch.
         yield opened
         unsynced = await opened.run(lambda _: durability.left_unsynced()) if opened.is_sqlite and not reading else ""
-    if raised:  # The driver or the lender has suppressed it, but the transaction has not committed.
+    if raised:  # The driver or lender has suppressed the error, but nothing has committed, so raise it.
         raise raised[-1]
     # A query or a repeated attempt syncs too, because the writer of the record may have died before this line.
     if unsynced and awaits:
@@ -327,6 +327,6 @@ def _is_idle(driver: Any) -> bool:
 
 
 def _explains_a_rollback(error: BaseException) -> bool:
-    """Whether the transaction has ended with this very error: a refused commit, or a disk that fails under SQLite."""
+    """Whether the error itself accounts for the rollback: a refused commit, or a disk that fails under SQLite."""
     code = primary_code(error.__cause__ or error)
     return code in (sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR) or MUST_NOT_COMMIT in printable(error)

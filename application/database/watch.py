@@ -27,9 +27,9 @@ from typing import Any
 from ...base.foreign import is_instance
 
 OVERDUE_S = 3.0
-"""How long a transaction may stay open after its call was given up."""
+"""How long a transaction may stay open after its call was given up. Then its socket is shut down."""
 STALE_S = 0.5
-"""How long a stale connection has to answer. A pooler may have led it to the new server."""
+"""How long a stale connection gets to answer, in case a pooler has led it to the new server."""
 MOVED_S = 600.0
 """How long after a failover each transaction is checked for a stale connection. Each check needs a timer thread."""
 
@@ -52,7 +52,7 @@ class Watches:
     def leave(self, server: str) -> None:
         """Abort the transactions that are on ``server``, or may be. Later ones give up their connection themselves."""
         known, self.left = self.left, server
-        # A worker is also told of failovers from before its start. It has no connection to such a server.
+        # Ignore a server that this process has never used, such as one from before a worker's start.
         if server and server != known and server in self._used:
             self._moved_at = time.monotonic()
             for each in self._open.copy():
@@ -97,7 +97,7 @@ class Watch:
             self._stop_timer()
 
     def give_up(self) -> None:
-        """The call has been answered, but has not ended."""
+        """Note that the call is answered but still runs, so that its connection is cut after ``OVERDUE_S``."""
         with self._lock:
             if not self.is_given_up:
                 self.is_given_up = True
@@ -118,14 +118,14 @@ class Watch:
     def _check_after(self, seconds: float) -> None:
         def expired() -> None:
             with self._lock:
-                if self._timer is timer and not self._with_socket(self._check):  # A framework is still connecting.
+                if self._timer is timer and not self._with_socket(self._check):  # There is no socket yet.
                     self._check_after(seconds)
 
         self._stop_timer()
         if self._driver is not None:
             timer = threading.Timer(seconds, expired)
             timer.daemon = True
-            with suppress(RuntimeError):  # The process can start no thread.
+            with suppress(RuntimeError):  # Without a free thread, this check is skipped.
                 timer.start()
                 self._timer = timer
 
@@ -133,7 +133,7 @@ class Watch:
         if self.is_given_up:
             _shut_down(connection)
         elif _last_received_at(connection) < self.watches._moved_at + _KERNEL_TICK_S:
-            self.discards += 1  # The call may look at this as soon as its socket is shut down.
+            self.discards += 1  # Count first, because the shutdown wakes the call, which reads this.
             _shut_down(connection)
 
     def _stop_timer(self) -> None:
@@ -142,13 +142,13 @@ class Watch:
             self._timer = None
 
     def _with_socket(self, action: Callable[[socket.socket], None]) -> bool:
-        """Returns False if the transaction has no socket at present."""
+        """Call ``action`` with the transaction's socket. Returns False if there is none at present."""
         # Each driver has its own error for a connection that is closed or given back.
         with suppress(Exception):
             if self._driver is not None:
                 number = _descriptor(driver := self._driver())
                 with socket.socket(fileno=os.dup(number)) as copy:
-                    # If the driver has closed the descriptor meanwhile, its number may be that of another socket.
+                    # Check again, since a descriptor that was closed meanwhile may now be another socket's.
                     if self._driver() is driver and _descriptor(driver) == number:
                         action(copy)
                         return True

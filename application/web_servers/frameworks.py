@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 import threading
+import traceback
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from importlib import import_module
@@ -16,7 +17,7 @@ URLS_WAIT_S = 5.0
 
 _DJANGO_PROGRAMS = ("manage.py", "django-admin", "django/__main__.py")
 _FLASK_TOOLS = ("", "db", "routes", "shell")
-"""Without a command, Flask loads the application to list its commands."""
+"""The commands of Flask that get no node. The empty one loads the application only to list the commands."""
 _OWN_TOOL_LOADS = threading.Event()
 _LOG = get_logger("fencepost.embedding")
 
@@ -60,7 +61,7 @@ def _django_command() -> str:
 
 
 def _flask_command(root: Any) -> str:
-    """Click names a command once it is found. To find one such as Flask-Migrate's, Flask loads the application."""
+    """The command's name. Flask may load the application before Click has found it, so then parse the arguments."""
     if root.invoked_subcommand:
         return str(root.invoked_subcommand)
     with suppress(sys.modules["click"].UsageError):  # A program may have called Flask with other arguments.
@@ -89,8 +90,8 @@ def load_django_urls(wait_s: float | None = URLS_WAIT_S) -> None:
         try:
             if isinstance(urls := getattr(sys.modules["django.conf"].settings, "ROOT_URLCONF", None), str):
                 import_module(urls)
-        except Exception as error:  # The effects that are known can still run.
-            _LOG.warning("django_urls_not_loaded", exc_info=error)
+        except Exception:  # The effects that are known can still run.
+            _LOG.warning("django_urls_not_loaded", exception=traceback.format_exc())
         import_module("django.db").connections.close_all()
 
     thread = threading.Thread(target=load, name="fencepost-urls", daemon=True)

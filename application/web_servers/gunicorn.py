@@ -30,7 +30,7 @@ def _server() -> Any:
 
 
 def is_master() -> bool:
-    """A worker has the master's stack too. The arbiter records its process id before it forks the first worker."""
+    """Whether this is the master. A worker inherits its stack, so the arbiter's process id tells them apart."""
     server = _server()
     return server is not None and getattr(server, "pid", os.getpid()) == os.getpid()
 
@@ -42,7 +42,7 @@ def leave_to_workers(start: Start) -> None:
 
 
 def move_before_fork(start: Start) -> None:
-    """A program may import its application, which starts the node, and only then run gunicorn in the same process."""
+    """Move the start to the workers if this process runs gunicorn later, after it has imported the application."""
     _watch_forks()
     _STARTED[:] = [*(each for each in _STARTED if each.is_active()), start]
 
@@ -95,7 +95,7 @@ def _owns_directory(start: Start) -> bool:
 
 
 def _warn_of_owner(start: Start) -> None:
-    """A worker could not open the files of a node that has run as the master's user, and gunicorn would shut down."""
+    """Warn that the node stays in the master, since a worker could not open its files and would stop gunicorn."""
     _LOG.warning(
         "node_runs_in_master",
         data_dir=str(start.data_dir),

@@ -74,7 +74,7 @@ def offering_to_parent(data_dir: Path) -> Iterator[None]:
     """In a spawned process, hold a shared lock on the directory itself, which :func:`hands_over` sees in the parent."""
     multiprocessing = sys.modules.get("multiprocessing")
     with ExitStack() as stack:
-        # The name is the only mark that a child already has while it imports its parent's main module.
+        # Test the name, because a child has no other mark yet while it imports its parent's main module.
         if multiprocessing and multiprocessing.current_process().name != "MainProcess":
             with suppress(OSError):  # The parent then keeps the node.
                 descriptor = os.open(data_dir, os.O_RDONLY)

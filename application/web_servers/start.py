@@ -19,7 +19,7 @@ from ...storage.directory.formatting import LOCK
 CHILD_START_S = 30.0
 """How long a parent waits for a child to run the node before it warns. gunicorn gives a worker as long to start."""
 _CHECKS = 3
-"""How often the parent looks during that time. A single look could fall into a reload."""
+"""How often the parent looks during that time. A single look could miss the node during a reload."""
 
 _LOG = get_logger("fencepost.embedding")
 

@@ -38,7 +38,7 @@ def stop_before_exit(stop: Callable[[], object]) -> None:
         _after_uvicorn(server, stop)
     else:
         _before_sigterm(stop)
-        # After a start in the hook post_fork, the worker resets its signals, and uvicorn's leaves SIGTERM to kill it.
+        # After a start in post_fork the worker resets its signals, so set the handler again once it is ready.
         gunicorn.when_worker_is_ready(partial(_before_sigterm, stop))
 
 
@@ -49,7 +49,7 @@ def outlast_hypercorn(stop: Callable[[], object]) -> None:
 
 
 def _is_hypercorn_worker() -> bool:
-    """Once its first worker has ended, Hypercorn sends SIGTERM to the others, and again when it exits itself."""
+    """Whether this is a worker of Hypercorn, which may get SIGTERM twice in an ordinary stop."""
     return "hypercorn" in sys.modules and import_module("multiprocessing").parent_process() is not None
 
 
@@ -61,7 +61,7 @@ def _before_sigterm(stop: Callable[[], object]) -> None:
 
 
 def _after_uvicorn(server: Any, stop: Callable[[], object]) -> None:
-    """After its shutdown, uvicorn lets SIGTERM kill the process, so no exit function runs."""
+    """Stop the node at the end of uvicorn's shutdown, after which SIGTERM kills it without exit functions."""
     shutdown = server.shutdown
 
     async def shutdown_and_stop(*arguments: object, **options: object) -> None:
@@ -78,17 +78,17 @@ def _terminate(*_: object) -> None:
 
     def stop_and_die() -> None:
         try:
-            for stop in reversed(_AT_SIGTERM.get()):  # A later start may stand by for an earlier one's node.
+            for stop in reversed(_AT_SIGTERM.get()):  # Later starts stop first, or they could take over the node.
                 stop()
         finally:
             os.kill(os.getpid(), signal.SIGTERM)
             os._exit(128 + signal.SIGTERM)  # A container's first process and Hypercorn's workers survive the signal.
 
-    # A later handler of the program may call this one as its predecessor. That handler decides when the process ends.
+    # Do nothing if a later handler of the program has called this one. That handler decides when the process ends.
     if signal.getsignal(signal.SIGTERM) is _terminate:
         if not _is_hypercorn_worker():  # Hypercorn's second signal is routine, and asks for no haste.
             _restore_sigterm()
-        # The interrupted thread must go on, because it may hold a lock or a transaction for which a handler waits.
+        # Stop on a new thread, since the interrupted one may hold a lock or transaction that a handler waits for.
         start_in_signal_handler(threading.Thread(target=stop_and_die, name="fencepost-stop"))
 
 

@@ -44,7 +44,7 @@ def adapted(start: Start) -> Start:
 
 
 def _patch_ahead_of_uwsgi() -> None:
-    """With ``--gevent-monkey-patch``, uWSGI patches a worker only after its last hook, which breaks a running node."""
+    """Apply ``--gevent-monkey-patch`` now. uWSGI would do so after its last hook, and break the running node."""
     uwsgi = running()
     if uwsgi.worker_id() and "gevent" in uwsgi.opt and uwsgi.opt.get("gevent-monkey-patch", b"0") not in _OFF:
         import_module("gevent.monkey").patch_all()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextvars
+import os
 from collections.abc import Callable, Iterable
 from http import HTTPStatus
 from pathlib import Path
@@ -11,14 +12,30 @@ from typing import TYPE_CHECKING, Any
 from ...base.errors import ConfigurationError
 from ...base.forks import PerProcess
 from ...base.loop_thread import LoopThread
+from ...resources.common.secret_files import SecretFile
 from ...resources.service.protocol import CALL_BYTES_MAX
-from ...server.process.accepted_secrets import HOW_TO_SET, WorkerSecrets
+from ...server.process.accepted_secrets import MAKE_A_SECRET, AcceptedSecrets
 from ...transport.http.messages import HttpAnswer
 from ..outbox import Outbox
 from .calls import CallHandler
 
 if TYPE_CHECKING:
     from starlette.types import ASGIApp, Receive, Scope, Send
+
+VARIABLE = "FENCEPOST_WORKER_SECRET"
+FILE_VARIABLE = "FENCEPOST_WORKER_SECRET_FILE"
+HOW_TO_SET = f"set {VARIABLE} or {FILE_VARIABLE}; {MAKE_A_SECRET}"
+
+
+def _secrets_of(secret: str | None, file: Path | str | None) -> AcceptedSecrets:
+    if secret is None and file is None:
+        secret, file = os.environ.get(VARIABLE), os.environ.get(FILE_VARIABLE)
+    if secret and file:
+        raise ConfigurationError("the worker has both a secret and a secret file", next_step="remove one of them")
+    try:
+        return AcceptedSecrets("worker", SecretFile(Path(file).absolute()) if file else secret or "")
+    except ValueError as error:
+        raise ConfigurationError(f"the worker's secret is unusable: {error}", next_step=HOW_TO_SET) from None
 
 
 class Worker:
@@ -28,8 +45,8 @@ class Worker:
     hold several, separated by commas or white space. The defaults are the environment variables
     ``FENCEPOST_WORKER_SECRET`` and ``FENCEPOST_WORKER_SECRET_FILE``.
 
-    Raises :class:`ConfigurationError` if there is no secret, unless ``allow_unsigned`` is set. Set that only if no
-    other machine can reach the server, even through a proxy.
+    Raises :class:`ConfigurationError` if there is no secret, unless ``allow_unsigned`` is set. That is like a node's
+    ``insecure``: whoever reaches your server can then run the handlers.
     """
 
     def __init__(
@@ -40,15 +57,18 @@ class Worker:
         secret_file: Path | str | None = None,
         allow_unsigned: bool = False,
     ) -> None:
-        secrets = WorkerSecrets(secret, secret_file)
-        if not secrets.current() and not allow_unsigned:
+        secrets = _secrets_of(secret, secret_file)
+        self._has_secret = bool(secrets.current())
+        if not self._has_secret and not allow_unsigned:
             raise ConfigurationError("a worker that other machines may reach needs a secret", next_step=HOW_TO_SET)
         self._calls = PerProcess(lambda: CallHandler(outbox, secrets))
         self._background = PerProcess(lambda: LoopThread("worker-loop"))
 
     def asgi(self) -> ASGIApp:
         """An app to serve, or to mount in FastAPI or Starlette. Async handlers run on the server's event loop."""
+        return self._asgi(lambda scope: False)
 
+    def _asgi(self, is_stranger: Callable[[Scope], bool]) -> ASGIApp:
         async def app(scope: Scope, receive: Receive, send: Send) -> None:
             if scope["type"] != "http":
                 return
@@ -64,7 +84,7 @@ class Worker:
             def header(name: str) -> str:
                 return str(headers.get(name.lower().encode(), b""), "latin-1")
 
-            answer = await self._calls.get().answer(scope["method"], header, bytes(body))
+            answer = await self._calls.get().answer(scope["method"], header, bytes(body), is_stranger(scope))
             await answer(scope, receive, send)
 
         return app

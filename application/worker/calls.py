@@ -21,7 +21,8 @@ from ...resources.common.handlers import TIMEOUT_NS
 from ...resources.python.runner import HandlerRunner, Leader
 from ...resources.service import protocol
 from ...resources.service.protocol import Command, EffectDescription, Reply, Verdict, WorkerCall, WorkerClock
-from ...server.process.accepted_secrets import WorkerSecrets
+from ...server.process.accepted_secrets import AcceptedSecrets
+from ...transport.door import STRANGER
 from ...transport.http.messages import HttpAnswer
 from ..database.runner import DatabaseRunner
 from ..outbox import Outbox
@@ -44,7 +45,7 @@ class _Refused(Exception):
 class CallHandler:
     """Answers HTTP requests, whichever server has received them."""
 
-    def __init__(self, outbox: Outbox, secrets: WorkerSecrets) -> None:
+    def __init__(self, outbox: Outbox, secrets: AcceptedSecrets) -> None:
         reset_signals_in_children()
         self._outbox = outbox
         self._secrets = secrets
@@ -55,18 +56,20 @@ class CallHandler:
         while self._runners:
             self._runners.popitem()[1].stop()
 
-    async def answer(self, method: str, header: Callable[[str], str], body: bytes) -> HttpAnswer:
+    async def answer(
+        self, method: str, header: Callable[[str], str], body: bytes, is_stranger: bool = False
+    ) -> HttpAnswer:
         """Answer one HTTP request. ``header(name)`` returns the value of a request header, or an empty string."""
-        if method in ("GET", "HEAD"):  # A load balancer's health check.
+        if method in ("GET", "HEAD"):  # This is a load balancer's health check.
             resources = {each.name: ResourceFacts(hung=each.hung) for each in self._runners.values()}
             hung = "; ".join(each.message for each in assess(Facts(resources=resources)))
             health = {"worker": "hung", "error": hung} if hung else {"worker": "ready"}
             return HttpAnswer(503 if hung else 200, msgspec.json.encode(health) if method == "GET" else b"")
         status, received = 200, time.time()
         try:
-            reply = await self._reply(self._accepted(method, header, body))
+            reply = await self._reply(self._accepted(method, header, body, is_stranger))
         except _Refused as error:
-            _LOG.warning("call_refused", status=error.status, error=str(error))
+            _LOG.warning("call_refused", status=error.status, error=error)
             status, reply = error.status, Reply(outcome="not_attempted", error=f"the worker refuses the call: {error}")
         except FenceError as error:
             reply = Reply(**msgspec.structs.asdict(rejection_of(error)))
@@ -74,12 +77,12 @@ class CallHandler:
             reply = Reply(outcome="unknown", error=explained(error), cause=protocol.OCCUPIED)
         except FencepostError as error:
             reply = Reply(outcome="unknown", error=explained(error))
-            _LOG.warning("call_failed", error=reply.error)
+            _LOG.warning("call_failed", error=error, next_step=error.next_step)
         reply.call, reply.error = storable(header(protocol.CALL_HEADER)), storable(reply.error)
         reply.clock = WorkerClock(self._clock_name, received, time.time())
         return HttpAnswer(status, msgspec.json.encode(reply))
 
-    def _accepted(self, method: str, header: Callable[[str], str], body: bytes) -> WorkerCall:
+    def _accepted(self, method: str, header: Callable[[str], str], body: bytes, is_stranger: bool) -> WorkerCall:
         if method != "POST":
             raise _Refused(405, "it is not a POST")
         if len(body) > protocol.CALL_BYTES_MAX:
@@ -87,6 +90,8 @@ class CallHandler:
         if secrets := self._secrets.current():
             if not protocol.is_signed(secrets, body, header(protocol.SIGNATURE_HEADER)):
                 raise _Refused(401, "it is not signed with one of the worker's secrets")
+        elif is_stranger:
+            raise _Refused(401, f"{STRANGER}; give the worker and its resource a secret")
         elif header("Origin"):
             # Any web page can make a browser send a request to a loopback address.
             raise _Refused(403, "it comes from a browser")
@@ -123,7 +128,10 @@ class CallHandler:
         runner = self._runner(call)
         if call.action == "describe":
             effects = {} if runner is None else runner.effects
-            described = {name: EffectDescription(protocol.seconds_of(it.timeout_ns)) for name, it in effects.items()}
+            described = {
+                name: EffectDescription(protocol.seconds_of(each.timeout_ns), each._shapes())
+                for name, each in effects.items()
+            }
             ledger = isinstance(runner, DatabaseRunner)
             return Reply(
                 outcome="done", effects=described, batch_limit=protocol.BATCH_LIMIT_MAX, ledger=ledger, look_up=ledger
@@ -134,7 +142,7 @@ class CallHandler:
             return Reply(outcome=outcome, error=f"the service has no resource {call.resource!r}")
         leader = Leader(call.cluster_id, call.token.parsed(), call.holder)
         if isinstance(runner, DatabaseRunner):
-            if call.sight:  # The caller is a drill, and must not change what this worker knows of the servers.
+            if call.sight:  # A drill only looks, so it returns before ``note_left`` changes anything.
                 return Reply(outcome="done", sighting=await runner.ledger.sight(watch=call.sight == "users"))
             runner.ledger.note_left(call.left)
         if call.action == "claim":
@@ -145,7 +153,7 @@ class CallHandler:
         if isinstance(runner, DatabaseRunner) and call.action in ("fence", "forget", "release", "look_up"):
             return await _of_ledger(runner, leader, call)
         if isinstance(runner, DatabaseRunner) and call.action == "rule_out" and call.command:
-            call.command.payload_base64 = None  # It is not needed, and so cannot be invalid.
+            call.command.payload_base64 = None  # Drop the unneeded payload, so that a bad one cannot fail this.
             await runner.ledger.rule_out(leader, call.command.as_attempt())
             return Reply(outcome="done")
         if call.action == "execute_batch":
@@ -172,7 +180,7 @@ class CallHandler:
     def _jobs(self, call: WorkerCall, commands: list[Command]) -> list[Job]:
         began, offset_s = time.monotonic(), call.clock_offsets.get(self._clock_name, 0)
         if call.deadline is not None:
-            # The call may have waited in a server's queue, or while this process was frozen.
+            # Deduct the time that the call has waited, for example in a server's queue or while this process froze.
             left_s = call.deadline + offset_s - time.time()
             began -= max(call.timeout_s - left_s, 0)
         # The cluster's timeout replaces the default, but can only shorten one that the handler has set for itself.

@@ -35,7 +35,7 @@ class Job(NamedTuple):
 
     @property
     def start_by(self) -> float:
-        """A handler that started later would probably time out, and leave the outcome unknown for no good reason."""
+        """The latest start. A handler that began later would probably time out, and leave its outcome unknown."""
         return self.began + self.timeout_s / 2
 
     def left_s(self) -> float:
@@ -54,7 +54,7 @@ async def execute_all(runner: HandlerRunner, leader: Leader, jobs: Sequence[Job]
     ]
     try:
         if len(jobs) > 1 and None in begun:
-            # These may wait for an earlier call, a slot or their ledger, and such waits must not add up.
+            # Run these together, or their waits for an earlier call, a slot or the ledger would add up.
             return await asyncio.gather(*map(partial(_finish, runner, leader), jobs, begun))
         # Each call runs and times out by itself, so awaiting them in turn loses no time and needs no tasks. The last
         # one comes first, because the others have usually ended by then, and need not wake the loop.

@@ -16,11 +16,13 @@ import time
 from array import array
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import uvicorn
+from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol
 
 from ...resources.common.http.pool import IDLE_S
+from ...transport.door import Door
 
 if TYPE_CHECKING:
     from starlette.types import ASGIApp, Message, Receive, Scope, Send
@@ -53,8 +55,24 @@ def _ignore_new_connections(listening: socket.socket) -> None:
             listening.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_FILTER, struct.pack("HP", len(_DROP_SYN), address))
 
 
+def is_stranger(scope: Scope) -> bool:
+    """Whether the caller of a :class:`WorkerServer` needs a secret."""
+    return not scope["state"]["admitted"]
+
+
 class WorkerServer(uvicorn.Server):
-    def __init__(self, app: ASGIApp) -> None:
+    def __init__(self, app: ASGIApp, door: Door) -> None:
+        class Connection(HttpToolsProtocol):
+            """Asks the door once for each connection. uvicorn copies the answer into each request's scope."""
+
+            def __init__(self, *, app_state: object, **options: Any) -> None:
+                self._verdict: dict[str, bool] = {}
+                super().__init__(app_state=self._verdict, **options)
+
+            def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
+                self._verdict["admitted"] = door.admits(*map(transport.get_extra_info, ("peername", "sockname")))
+                super().connection_made(transport)
+
         async def closing_when_stopped(scope: Scope, receive: Receive, send: Send) -> None:
             async def send_message(message: Message) -> None:
                 if self.should_exit and message["type"] == "http.response.start":
@@ -65,6 +83,7 @@ class WorkerServer(uvicorn.Server):
 
         config = uvicorn.Config(
             closing_when_stopped,
+            http=Connection,
             lifespan="off",
             ws="none",
             log_config=None,
@@ -80,7 +99,7 @@ class WorkerServer(uvicorn.Server):
         yield
 
     async def shutdown(self, sockets: list[socket.socket] | None = None) -> None:
-        # Closing a listening socket resets the connections in its queue, whose callers may have written a call.
+        # Drain the listening queue first. Closing would reset its connections, whose callers may have sent a call.
         queue = select.poll()
         for listening in sockets or ():
             _ignore_new_connections(listening)

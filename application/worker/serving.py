@@ -7,21 +7,21 @@ import os
 import signal
 import socket
 import sys
+import traceback
 from contextlib import closing
 from functools import partial, reduce
-from ipaddress import ip_address
 
 from ...base.errors import ConfigurationError
 from ...base.forks import handle_signal, withhold
 from ...base.logs import get_logger
 from ...resources.common.secret_files import SecretFile
-from ...server.process.accepted_secrets import FILE_VARIABLE
 from ...server.process.starting import Patience
 from ...transport.descriptors import provide_descriptors
+from ...transport.door import Door, port_name
 from ..outbox import Outbox
 from ..web_servers import load_django_urls
-from .app import Worker
-from .server import WorkerServer
+from .app import FILE_VARIABLE, HOW_TO_SET, Worker
+from .server import WorkerServer, is_stranger
 
 CONNECTIONS_EXPECTED = 2048
 
@@ -40,7 +40,8 @@ def load_outbox(target: str, *, needs_handlers: bool = True) -> Outbox:
         outbox = reduce(getattr, name.split("."), importlib.import_module(module))
     except Exception as error:
         if not isinstance(error, ModuleNotFoundError):
-            _LOG.error("import_failed", target=target, exc_info=error)
+            # Log the whole traceback, since its messages cannot contain a payload yet.
+            _LOG.error("import_failed", target=target, exception=traceback.format_exc())
         raise ConfigurationError(
             f"{target} cannot be imported: {type(error).__name__}: {error}",
             next_step="check the name, the current directory and PYTHONPATH; for Django, set DJANGO_SETTINGS_MODULE",
@@ -54,24 +55,28 @@ def load_outbox(target: str, *, needs_handlers: bool = True) -> Outbox:
     return found
 
 
-def _listen(outbox: Outbox, listen: str) -> tuple[Worker, socket.socket]:
+def _listen(outbox: Outbox, listen: str, insecure: bool) -> tuple[Worker, Door, socket.socket]:
+    worker = Worker(outbox, allow_unsigned=True)
+    remedy = f"{HOW_TO_SET}; or, on a network that you trust, pass --insecure"
+    door = Door(asks_everyone=worker._has_secret, insecure=insecure, remedy=remedy)
     host, _, port = listen.rpartition(":")
     try:
         family, _, _, _, address = socket.getaddrinfo(host.strip("[]"), int(port), type=socket.SOCK_STREAM)[0]
-        worker = Worker(outbox, allow_unsigned=ip_address(str(address[0]).partition("%")[0]).is_loopback)
-        return worker, socket.create_server(address, family=family)
+        door.check(port_name("worker's", listen), [str(address[0])])
+        return worker, door, socket.create_server(address, family=family)
     except (OSError, UnicodeError) as error:
         raise ConfigurationError(f"cannot listen on {listen}: {error}", next_step="choose another --listen") from error
 
 
-async def run_worker(outbox: Outbox, listen: str, start_wait_s: float | None) -> int:
+async def run_worker(outbox: Outbox, listen: str, start_wait_s: float | None, *, insecure: bool = False) -> int:
     """Serve until SIGTERM or SIGINT, and then finish the running calls. Raises :class:`ConfigurationError`."""
     provide_descriptors(connections=CONNECTIONS_EXPECTED, for_resources=0)
     secret_file = SecretFile(file) if (file := os.environ.get(FILE_VARIABLE)) else None
-    worker, listening = await Patience(start_wait_s).retry(partial(_listen, outbox, listen), secrets_of=secret_file)
+    begin = partial(_listen, outbox, listen, insecure)
+    worker, door, listening = await Patience(start_wait_s).retry(begin, secrets_of=secret_file)
     withhold(listening)
     listening.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # Accepted sockets inherit the option.
-    server = WorkerServer(worker.asgi())
+    server = WorkerServer(worker._asgi(is_stranger), door)
 
     def stop(number: int) -> None:
         if server.should_exit:

@@ -47,6 +47,12 @@ class Fields:
             self, operation_id=operation_id, lane=lane, payload=payload, metadata=tuple(metadata), columns=columns
         )
 
+    def named_in_payload(self) -> list[str]:
+        """The paths of the id, the lane and the metadata, as seen from the payload."""
+        start = self.payload and f"{self.payload}."
+        paths = filter(None, (self.operation_id, self.lane, *self.metadata))
+        return [path.removeprefix(start) for path in paths if path.startswith(start)]
+
     def column(self, path: str) -> str:
         """The name that this field has in the input, before ``--map`` renames it."""
         return self.columns.get(path, path)

@@ -10,13 +10,11 @@ from contextlib import ExitStack
 
 from ...api.checks import CHECKED_MAX, CheckCommands, Forecast, Replaceable
 from ...api.resources import BindPayloads, Candidate
-from ...base.errors import CommandInvalid, FencepostError, NotFound, OperationIdReused, all_errors
-from ...base.levels import REPLACEMENT_LEVEL
+from ...base.errors import CommandInvalid, FencepostError, OperationIdReused, all_errors
 from ...base.values import rounded
 from ...client.api import Client
 from ...outbox.state.codec import Command, digest
 from ...outbox.state.command_state import CommandState
-from ...raft.core.level import FIRST_VERSIONS, LevelTooLow
 from .layout import STATE_COLUMN, EarlierResult
 from .replays import Replacement
 from .report import Report
@@ -50,8 +48,6 @@ class Forecaster:
         try:
             forecasts = iter(await self._ask([row.command for row in valid]))
         except FencepostError as error:
-            if isinstance(error, NotFound):
-                error.message = f"the ids of a results file cannot be checked: {_reason(error)}"
             return [row if isinstance(row, Refusal) else _refusal(row, error) for row in rows]
         return [row if isinstance(row, Refusal) else self._with(row, next(forecasts)) for row in rows]
 
@@ -71,18 +67,8 @@ class Forecaster:
         found: list[Forecast] = []
         for start in range(0, len(commands), CHECKED_MAX):
             candidates = _candidates(commands[start : start + CHECKED_MAX])
-            try:
-                reply = await self._client.ask(
-                    CheckCommands(commands[0].resource, commands[0].effect, candidates, self._kinds)
-                )
-            except NotFound as error:
-                if not self._kinds:
-                    raise
-                version = FIRST_VERSIONS[REPLACEMENT_LEVEL]
-                raise LevelTooLow(
-                    f"replacing a command needs feature level {REPLACEMENT_LEVEL}, which the leader lacks",
-                    next_step=f"once every member runs {version} or later:  fencepost cluster upgrade",
-                ) from error
+            request = CheckCommands(commands[0].resource, commands[0].effect, candidates, self._kinds)
+            reply = await self._client.ask(request)
             found += reply.forecasts
             self.may_submit = reply.may_submit
         return found
@@ -158,9 +144,9 @@ class Rehearsal(Forecaster):
             try:
                 return await super()._ask(commands)
             except FencepostError as error:
-                if isinstance(error, LevelTooLow) or (self._needs_leader and not isinstance(error, NotFound)):
+                if self._needs_leader:
                     raise
-                self._no_ids = _reason(error)
+                self._no_ids = error.message
                 self._no_values = self._no_values or self._no_ids
         if commands:
             self.knows_ids = False
@@ -176,7 +162,7 @@ class Rehearsal(Forecaster):
                 )
                 misfits, why = reply.misfits, reply.unchecked
             except FencepostError as error:
-                why = self._no_values = _reason(error)
+                why = self._no_values = error.message
         if why:
             self.unchecked[f"whether all values fit the effect: {why}"] = None
         return misfits
@@ -192,11 +178,6 @@ def _has_lost_its_id(row: Row) -> bool:
     own = row.command.operation_id
     is_changed = earlier.operation_id.strip() not in ("", own.strip(), f"'{own}".strip())
     return earlier.state in _SUBMITTED or (earlier.state in UNSURE_STATES and is_changed)
-
-
-def _reason(error: FencepostError) -> str:
-    is_old = isinstance(error, NotFound) and error.message.startswith("no method")
-    return f"the leader is older than {FIRST_VERSIONS[REPLACEMENT_LEVEL]}" if is_old else error.message
 
 
 def _parts(rows: list[Row | Refusal]) -> list[list[Row | Refusal]]:

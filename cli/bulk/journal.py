@@ -24,6 +24,7 @@ from ...api.commands import CommandDetail
 from ...base.errors import ConfigurationError, NotFound
 from ...base.fsync import fsync
 from ...base.principal import PermissionDenied
+from ...base.private_files import private
 from ...base.values import dumps
 from ...client.api import Client
 from ...outbox.state.codec import digest, digest_fields
@@ -86,7 +87,7 @@ class Journal:
         self._has_forgotten = True
         """Whether the cluster may have forgotten a finished command."""
         try:
-            self._fd = os.open(self._path, os.O_RDWR | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o644)
+            self._fd = private(self._path, os.O_RDWR | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC)
             stack.callback(os.close, self._fd)
             fcntl.flock(self._fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
             with self._path.open("rb") as file:

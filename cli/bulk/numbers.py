@@ -1,4 +1,4 @@
-"""Recognises a spreadsheet's formatted numbers and error values. SQLite would store them as text, without an error."""
+"""Recognises a spreadsheet's formatted numbers and error values. A target that takes text reports no error."""
 
 from __future__ import annotations
 

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from ...base.errors import OperationIdReused
 from ...outbox.state.command_state import CommandState
 from ..output import Renderer
-from .summary import Ending, Fate, Summary
+from .summary import Fate, LineOutcome, Summary
 
 PROBLEMS_SHOWN = 20
 _REPEATS_SHOWN = 5
@@ -26,7 +26,7 @@ class Report:
         self._may_replace = False
         self._outages: set[str] = set()
 
-    def problem(self, ending: Ending) -> None:
+    def problem(self, ending: LineOutcome) -> None:
         """Call this for each line that ended with an error, or whose command has failed or has an error."""
         is_conflict = isinstance(ending.error, OperationIdReused)
         self._may_replace |= is_conflict or (

@@ -19,12 +19,13 @@ from typing import IO
 
 from ...base.errors import CommandInvalid, StorageError
 from ...base.fsync import fsync
+from ...base.private_files import private
 from ...base.values import dumps, json_or_text
 from ..app import UsageProblem
 from .formats import CsvRecord, Record
 from .layout import RESULT_COLUMNS, Layout, Table
 from .scratch import scratch_database
-from .summary import UNSURE_STATES, Ending, Fate, Status
+from .summary import UNSURE_STATES, Fate, LineOutcome, Status
 
 CELL_CHARACTERS_MAX = 30_000
 """A longer result or error is cut. Excel has a limit of 32,767, and would put the rest into rows of its own."""
@@ -87,7 +88,7 @@ class Results:
             self._open.setdefault(record[0], "" if isinstance(record[1], CommandInvalid) else record[1])
         return record
 
-    def add(self, ending: Ending) -> None:
+    def add(self, ending: LineOutcome) -> None:
         line, operation_id, fate, error, status, _ = ending
         if status is not None:
             status = status._replace(state="replaced") if status.error and ending.was_replaced else status
@@ -167,7 +168,7 @@ class Results:
             return
         unfinished = self.path.with_name(f".fencepost-results-{os.urandom(8).hex()}.tmp")
         try:
-            with unfinished.open("xb") as file:
+            with open(unfinished, "xb", opener=private) as file:
                 with suppress(FileNotFoundError):
                     shutil.copymode(self.path, unfinished)
                 yield file

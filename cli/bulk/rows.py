@@ -16,7 +16,7 @@ from ..payload import parse_json
 from .fields import FieldCheck, FieldMissing, lack
 from .formats import CsvRecord, Record
 from .paths import MISSING, find, has_field, similar_path
-from .summary import Ending, Fate, concerns_one_line
+from .summary import Fate, LineOutcome, concerns_one_line
 from .sums import Cells
 
 _READ_AHEAD = 1024
@@ -49,9 +49,9 @@ class Refusal:
     stops_run: bool = False
 
     @property
-    def ending(self) -> Ending:
+    def ending(self) -> LineOutcome:
         fate = Fate.REFUSED if concerns_one_line(self.error) else Fate.NOT_SUBMITTED
-        return Ending(self.line, self.operation_id, fate, self.error)
+        return LineOutcome(self.line, self.operation_id, fate, self.error)
 
 
 def parse_row(resource: str, effect: str, check: FieldCheck, line: int, text: str | CommandInvalid) -> Row | Refusal:

@@ -19,7 +19,7 @@ from ...outbox.state.record import TERMINAL
 from .journal import Journal, Recorded
 from .replays import OwnRepeats, Replacement
 from .rows import Refusal, Row
-from .summary import Ending, Fate, Status, Summary
+from .summary import Fate, LineOutcome, Status, Summary
 
 
 class BulkRun:
@@ -38,7 +38,7 @@ class BulkRun:
         wait: Wait,
         window: int,
         journal: Journal | None,
-        on_end: Callable[[Ending], None],
+        on_end: Callable[[LineOutcome], None],
         is_scheduled: Callable[[Command, Answer], Awaitable[bool]] | None = None,
         on_progress: Callable[[], None] = lambda: None,
     ) -> None:
@@ -101,7 +101,7 @@ class BulkRun:
 
     def _resumed(self, row: Row, recorded: Recorded) -> None:
         self.summary.resumed += 1
-        self._count(Ending(row.line, recorded.operation_id, recorded.fate, None, recorded.status, True))
+        self._count(LineOutcome(row.line, recorded.operation_id, recorded.fate, None, recorded.status, True))
 
     def _stopped_before(self, line: int) -> bool:
         """Whether this line must not be sent because the run has stopped.
@@ -169,7 +169,9 @@ class BulkRun:
                 if replayed and self._is_scheduled is not None and await self._is_scheduled(command, answer):
                     self.summary.scheduled += 1
                     # The command is unfinished, so the resume file does not record it.
-                    self._count(Ending(row.line, command.operation_id, Fate.REPLAYED, None, Status(answer.state), True))
+                    self._count(
+                        LineOutcome(row.line, command.operation_id, Fate.REPLAYED, None, Status(answer.state), True)
+                    )
                     return
                 answer = await self._client.submit(command, wait=Wait.DONE)
             except FencepostError as error:
@@ -184,13 +186,13 @@ class BulkRun:
         status = Status(answer.state, answer.result.decode(errors="replace"), answer.detail)
         if self._journal is not None and self._wait is Wait.DONE:
             self._journal.record(row, Recorded(command.operation_id, fate, status))
-        self._count(Ending(row.line, command.operation_id, fate, failure, status, replayed))
+        self._count(LineOutcome(row.line, command.operation_id, fate, failure, status, replayed))
 
     def _end(self, row: Row, fate: Fate, error: FencepostError | None = None) -> None:
         """Count a line for which the cluster has not reported the command's state."""
-        self._count(Ending(row.line, row.command.operation_id, fate, error))
+        self._count(LineOutcome(row.line, row.command.operation_id, fate, error))
 
-    def _count(self, ending: Ending, *, stops: bool = False) -> None:
+    def _count(self, ending: LineOutcome, *, stops: bool = False) -> None:
         if self.summary.count(ending, stops=stops):
             self._stop_line = 0 if self.summary.first_error else ending.line
             if self._reading is not None:

@@ -33,8 +33,8 @@ from .report import Report
 from .results import Results
 from .rows import Refusal, Row, parse_row, read_ahead
 from .run import BulkRun
-from .summary import Ending, Fate, Status, Summary
-from .target import Target, with_checked_header
+from .summary import Fate, LineOutcome, Status, Summary
+from .target import ExtraFields, Target, with_checked_header
 
 
 def submit_bulk(session: Session, resource: str, effect: str, source: str, wait: Wait, options: dict[str, Any]) -> int:
@@ -109,7 +109,7 @@ class _Bulk:
         async with client, names:
             use_strict_lanes(client)
             target = await self._target()
-            rows = self._rows(Forecaster(client, options["replace"], self._report, self._stack))
+            rows = self._rows(Forecaster(client, options["replace"], self._report, self._stack), target)
             if not options["allow_missing_fields"]:
                 rows = with_checked_header(rows, target, client, self._warn)
             submitter = OwnRepeats(Sender(client, self._warn), target.last_index)
@@ -141,7 +141,7 @@ class _Bulk:
             try:
                 with self._counting():
                     async for row in with_warnings(
-                        self._rows(rehearsal), self._check, self._warn, summary, self._layout
+                        self._rows(rehearsal, target), self._check, self._warn, summary, self._layout
                     ):
                         ending = self._foreseen(row, rehearsal.knows_ids) if isinstance(row, Row) else row.ending
                         self._ended(ending)
@@ -152,7 +152,7 @@ class _Bulk:
                     self._warn(f"these credentials may not submit to {self._resource!r}, so a real run needs others")
                 self._report.show_check(list(rehearsal.unchecked), knows_ids=rehearsal.knows_ids)
 
-    def _foreseen(self, row: Row, knows_ids: bool) -> Ending:
+    def _foreseen(self, row: Row, knows_ids: bool) -> LineOutcome:
         forecast, summary = row.forecast, self.summary
         assert forecast is not None
         if row.is_repeat:
@@ -167,7 +167,7 @@ class _Bulk:
                     row.line, forecast.id, f"would be replayed, and is {forecast.state}: {forecast.error}"
                 )
         status = Status(forecast.state or ("valid" if knows_ids else "unchecked"), "", forecast.error)
-        return Ending(row.line, forecast.id, Fate.DONE, None, status)
+        return LineOutcome(row.line, forecast.id, Fate.DONE, None, status)
 
     def write_results(self) -> None:
         if self._results is None or not self._has_begun:
@@ -184,17 +184,26 @@ class _Bulk:
         needed = self._options["check_names"]
         return await Target.look_up(self._client, self._resource, self._effect, self._timeout_s, needed=needed)
 
-    async def _rows(self, forecaster: Forecaster) -> AsyncIterator[Row | Refusal]:
+    async def _rows(self, forecaster: Forecaster, target: Target) -> AsyncIterator[Row | Refusal]:
         parse = partial(parse_row, self._resource, self._effect, self._check)
+        extra_fields = ExtraFields(
+            target,
+            self._client,
+            self._check.fields.named_in_payload(),
+            replaces=bool(self._options["replace"]),
+            checks_header=not self._options["allow_missing_fields"],
+        )
         async for batch in read_ahead(self._records):
             rows: Iterable[Row | Refusal] = starmap(parse, batch)
+            if target.may_wait:
+                rows = await extra_fields.check(rows)
             is_results_file = self._layout.table is not None and self._layout.table.result_positions
             if is_results_file or self._options["dry_run"] or self._options["replace"]:
                 rows = await forecaster.foresee(list(rows))
             for row in rows:
                 yield row
 
-    def _ended(self, ending: Ending) -> None:
+    def _ended(self, ending: LineOutcome) -> None:
         if ending.error is not None or (ending.status and ending.status.error) or ending.fate is Fate.FAILED:
             self._report.problem(ending)
         if self._results is not None:

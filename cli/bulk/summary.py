@@ -55,7 +55,7 @@ class Status(NamedTuple):
     error: str = ""
 
 
-class Ending(NamedTuple):
+class LineOutcome(NamedTuple):
     """How one line has ended."""
 
     line: int
@@ -120,7 +120,7 @@ class Summary:
     first_error: FencepostError | None = None
     """The first error that stopped the run."""
 
-    def count(self, ending: Ending, *, stops: bool = False) -> bool:
+    def count(self, ending: LineOutcome, *, stops: bool = False) -> bool:
         """Returns whether this line is the one that stops the run."""
         line, operation_id, fate, error, _, is_earlier = ending
         self.fates[fate] += 1

@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
-from dataclasses import dataclass, field
+from collections.abc import AsyncIterator, Callable, Iterable
+from dataclasses import dataclass, field, replace
 from functools import lru_cache
+from itertools import compress
 
 from ...api.resources import GetEffectFields
 from ...api.status import GetStatus
 from ...base.errors import CommandInvalid, FencepostError
+from ...base.levels import METADATA_LEVEL
 from ...base.principal import PermissionDenied
+from ...base.shapes import Shape, columns_metadata, lacks_fields, unknown_fields
 from ...base.values import parse, shown
 from ...client.api import Client
-from ...outbox.state.codec import Command
+from ...outbox.state.codec import Command, with_metadata
 from ..unknown_names import unknown_name
 from .fields import map_suggestion
 from .paths import has_field
@@ -28,6 +31,10 @@ class Target:
     """Says so if the leader lacks the resource or the effect."""
     required: list[str] = field(default_factory=list)
     """The fields that every payload needs."""
+    shapes: list[Shape] = field(default_factory=list)
+    """The type of the effect's handler, if that takes no other fields."""
+    may_wait: bool = True
+    """False if no extra field can keep a command or its follow-up waiting."""
     failure: str = ""
     """Why those fields are not known."""
     unreachable: str = ""
@@ -52,13 +59,15 @@ class Target:
                 target.unreachable = "" if isinstance(error, PermissionDenied) else error.message
                 return
             resources, target.last_index = status.resources, status.last_index
+            target.may_wait &= status.feature_level >= METADATA_LEVEL
             target.unknown_name = unknown_name(resources, resource, effect)
             target.may_have_scheduled = resource not in resources or resources[resource].scheduled > 0
             target.is_paused = resource in resources and resources[resource].pause is not None
 
         async def ask_fields() -> None:
             try:
-                target.required = (await client.ask(GetEffectFields(resource, effect), timeout_s=timeout_s)).required
+                fields = await client.ask(GetEffectFields(resource, effect), timeout_s=timeout_s)
+                target.required, target.shapes, target.may_wait = fields.required, fields.shapes, fields.may_wait
             except FencepostError as error:
                 target.failure = error.message
 
@@ -106,6 +115,47 @@ async def with_checked_header(
                 yield Refusal(row.line, row.command.operation_id, error, stops_run=True)
                 return
         yield row
+
+
+class ExtraFields:
+    """Refuses the rows that would wait for a newer handler, alike in a dry run and a real one.
+
+    If the first new row is one of them, the input as a whole is taken to be wrong, and the run stops.
+    """
+
+    def __init__(
+        self, target: Target, client: Client, named: list[str], *, replaces: bool, checks_header: bool
+    ) -> None:
+        self._checks_header = checks_header and not target.is_paused
+        self._target, self._client, self._replaces = target, client, replaces
+        self._mark = columns_metadata(named) if named and target.may_wait else {}
+        self._is_first = True
+
+    async def check(self, rows: Iterable[Row | Refusal]) -> list[Row | Refusal]:
+        checked = [self._marked(row) if self._mark and isinstance(row, Row) else row for row in rows]
+        if not (self._target.shapes and self._checks_header):  # For an effect that is about to change, they may wait.
+            return checked
+        valid = {at: row for at, row in enumerate(checked) if isinstance(row, Row)}
+        found = {at: names for at, row in valid.items() if (names := self._unknown(row))}
+        # A row that the cluster has is only replayed, unless it is to be replaced.
+        asked = [] if self._replaces else list(found)
+        known = await asyncio.gather(*(_is_known(self._client, valid[at].command.operation_id) for at in asked))
+        for at in sorted(valid.keys() - compress(asked, known)):
+            if at in found:
+                remedy = "remove or rename it, add it to the type, or give the effect ignore_extra_fields=True"
+                error = CommandInvalid(f"{lacks_fields(found[at])}; {remedy}")
+                checked[at] = Refusal(valid[at].line, valid[at].command.operation_id, error, stops_run=self._is_first)
+            self._is_first = False
+        return checked
+
+    def _marked(self, row: Row) -> Row:
+        return replace(row, command=with_metadata(row.command, {**row.command.metadata, **self._mark}))
+
+    def _unknown(self, row: Row) -> list[str]:
+        """A misspelt column is a missing one too. The check of the header says more about that."""
+        names = unknown_fields(self._target.shapes, parse(row.command.payload), row.command.metadata)
+        is_misspelt = names and row.cells is not None and self._target.misfit(row.command)
+        return [] if is_misspelt else names
 
 
 async def _is_known(client: Client, operation_id: str) -> bool:

@@ -11,6 +11,7 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import ExitStack, asynccontextmanager, closing, suppress
 
 from ...testing.cluster.local import NodeProcesses, free_peer_addresses
+from ...transport.door import DEFAULT_DOOR
 from .narrator import Narrator
 
 PAUSE_S = 4.0
@@ -84,6 +85,10 @@ class Viewer:
                     await asyncio.gather(_copy(reader, onward), _copy(replies, writer))
                     return
 
+        # To the nodes, every relayed caller would be the demo's own user.
+        if not DEFAULT_DOOR.admits(writer.get_extra_info("peername"), writer.get_extra_info("sockname")):
+            writer.close()
+            return
         self._visited.set()
         relay = asyncio.create_task(forward())
         self._relays[relay] = ""

@@ -20,8 +20,9 @@ from ...api.records import (
     TruncateRecords,
 )
 from ...base.errors import CommandInvalid, ConfigurationError, LogRewound, OffsetConflict, OperationIdReused
+from ...base.names import check_name
 from ...base.times import Duration, seconds
-from ...outbox.state.codec import OPERATION_ID_BYTES_MAX, check_name
+from ...outbox.state.codec import OPERATION_ID_BYTES_MAX
 from ...raft.reports import Consistency
 from ..command import id_text
 from .reading import Range, Record, Tail, decoded

@@ -1,4 +1,4 @@
-"""``Log``: the tables of a log as a ``SqliteMachine``, with the methods that use them."""
+"""``Log``: the methods of a log, and the ``SqliteMachine`` that has its tables."""
 
 from __future__ import annotations
 
@@ -29,7 +29,15 @@ T = TypeVar("T")
 TIMEOUT_S = 30.0
 
 
-class Log(SqliteMachine[Change, Any], LogClient[T]):
+class LogMachine(SqliteMachine[Change, Any]):
+    def __init__(self, path: str | os.PathLike[str]) -> None:
+        super().__init__(path, schema=SCHEMA, apply=apply)
+
+    def __str__(self) -> str:
+        return f"Log({self._path})"
+
+
+class Log(LogClient[T]):
     """A replicated log in the file ``path``, whose records have the offsets 1, 2, 3 and so on (docs/log.md).
 
     Give it to a :class:`Node`. While that runs, the methods of :class:`LogClient` work on any node, and from any event
@@ -77,8 +85,8 @@ class Log(SqliteMachine[Change, Any], LogClient[T]):
         max_bytes: int | None = None,
     ) -> None:
         """No file is touched before the node starts. Raises :class:`ConfigurationError`."""
-        SqliteMachine.__init__(self, path, schema=SCHEMA, apply=apply)
-        LogClient.__init__(self, Sender(self._ask, TIMEOUT_S, entropy=self._entropy), record_type, codec)
+        self._machine = LogMachine(path)
+        super().__init__(Sender(self._ask, TIMEOUT_S, entropy=self._entropy), record_type, codec)
         self._limits = Limits(None if max_age is None else duration_ns(max_age), max_bytes)
         for name, limit in dict[str, object](max_age=self._limits.age_ns, max_bytes=max_bytes).items():
             if limit is not None and not (isinstance(limit, int | float) and limit > 0):
@@ -86,7 +94,7 @@ class Log(SqliteMachine[Change, Any], LogClient[T]):
         self._service: LogService | None = None
 
     def __str__(self) -> str:
-        return f"Log({self._path})"
+        return str(self._machine)
 
     def _run_on(self, node: Node[Any, Any], running: RunningNode, host: MachineHost) -> None:
         self._service = LogService(node, running, host, self._limits)

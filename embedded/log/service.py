@@ -45,7 +45,7 @@ LIMITS_EVERY_S = 1.0
 
 
 class LogService:
-    """Create it on the node's loop."""
+    """Serves one ``Log``. Create it on the node's loop."""
 
     def __init__(self, node: Node[Change, Any], running: RunningNode, host: MachineHost, limits: Limits) -> None:
         self._node, self._running, self._host = node, running, host
@@ -126,7 +126,7 @@ class LogService:
             raise Busy("this node has not read the records in time", next_step="retry, or raise timeout_s") from None
 
     async def _keep_within(self, limits: Limits) -> None:
-        """The leader decides what to truncate, so the limits are not replicated, and a restart can change them."""
+        """Truncate while this node leads. Only its own limits count, so a restart can change them."""
         running = self._running
         while not running.watch.ended:
             await asyncio.sleep(LIMITS_EVERY_S)

@@ -13,15 +13,14 @@ from sqlalchemy.ext.asyncio import AsyncSession, async_sessionmaker, create_asyn
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
 import payments
-from fencepost import EffectContext, Ending, Node, Outbox, Retry, add_tables, enqueue_cancel_async
+from fencepost import EffectContext, Ending, Node, Outbox, add_tables, enqueue_cancel_async
 
 engine = create_async_engine(os.environ.setdefault("DATABASE_URL", "sqlite+aiosqlite:///billing.db"))
 Session = async_sessionmaker(engine)
 
 outbox = Outbox()
-outbox.source("app", url_env="DATABASE_URL", keep_rows=timedelta(days=7))
-# The default of ten attempts can be used up during one bad release. These last for about eight hours.
-outbox.database("db", connect=Session, retry=Retry(max_attempts=2000))
+outbox.source("app", url_env="DATABASE_URL")
+outbox.database("db", connect=Session)
 outbox.handlers("stripe", guarantee="keyed")
 outbox.around(payments.outcomes)
 

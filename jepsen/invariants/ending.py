@@ -125,12 +125,12 @@ def _check_logs(properties: Properties, nodes: list[SimNode]) -> None:
 
 def _check_waiters(node: SimNode) -> None:
     """Check that the idle node has no request left waiting for a commit, read, transfer or outcome."""
-    loop, service = node.loop, node.service
+    loop = node.loop
     waiting = {
         "proposals": len(loop.waiters),
         "reads": len(loop.reads),
         "transfers": len(loop.transfers),
-        "outcomes": len(service._done_waiters),
+        "outcomes": len(node.submissions._done_waiters),
         "reads of the core": len(node.raft.pending_reads) + len(node.raft.forwarded_reads),
     }
     if any(waiting.values()):

@@ -1,4 +1,4 @@
-"""Converts client jobs and resource calls to histories for ``jepsen.checkers``."""
+"""Converts client jobs and resource calls to histories for ``testing.checkers``."""
 
 from __future__ import annotations
 

@@ -49,6 +49,10 @@ class Ledger:
         """The index of the configuration that a forced recovery appended, if any."""
         self.redriven: set[str] = set()
         """Ids for which a redrive was committed."""
+        self.moved: set[str] = set()
+        """Those of them that were sent to the end of their lanes."""
+        self.put_back_at: dict[str, int] = {}
+        """By id: the index of the latest redrive in place."""
         self.redone: set[str] = set()
         """Ids for which a redo of a lost effect was committed."""
         self.unknowable: set[str] = set()
@@ -115,6 +119,10 @@ class Ledger:
                 self.no_ops.setdefault(entry.term, entry.index)
             elif is_outbox(entry, REDRIVE) and isinstance(redrive := decode(entry.data), Redrive):
                 self.redriven.add(redrive.operation_id)
+                if redrive.in_place:
+                    self.put_back_at[redrive.operation_id] = entry.index
+                else:
+                    self.moved.add(redrive.operation_id)
             elif is_outbox(entry, REDO) and isinstance(redo := decode(entry.data), Redo):
                 self.redone.add(redo.operation_id)
             elif is_submission(entry):
@@ -137,7 +145,8 @@ class Ledger:
         """
         ledger = Ledger(self.world, self.incarnation + 1)
         ledger.forced_index = kept_index + 1 if forced else 0
-        ledger.redriven = set(self.redriven)
+        ledger.redriven, ledger.moved = set(self.redriven), set(self.redriven)
+        ledger.put_back_at = {name: index for name, index in self.put_back_at.items() if index <= kept_index}
         database = self.world.database
         # The leader keeps an ending before it stores a stamp of a later time.
         kept_ns = database.serial() if database and database.keep_ns else 0

@@ -4,14 +4,11 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from contextlib import suppress
 
-from ...api.cluster import UpgradeCluster
 from ...base.errors import FencepostError, LeaseLost, Outcome, StaleLeader
 from ...base.units import SECOND
 from ...client.holder import Leader
 from ...leases.state.token import ScopeToken
-from ...raft.core.level import LevelTooLow
 from ...sources.guards.tokens import check_scope
 from ...storage.backup.forced_recovery import force_recovery, recovered_configuration
 from ..invariants import Properties
@@ -22,6 +19,7 @@ from ..invariants.scopes import STARVES, ScopeProperties
 from ..sim.node import DATA_DIRECTORY
 from ..sim.users.holders import HolderProcess
 from ..sim.world import World
+from .releasing import release
 
 SCOPES = ("a", "b")
 SERVED_WITHIN_TTLS = 60
@@ -90,12 +88,6 @@ class Contenders:
                     self._world.fail(error)
         except LeaseLost:
             self._world.note(holder.name, "lost", scope)
-        except LevelTooLow:
-            # The initial states have feature level 1, which is too low for scopes. Upgrade the cluster, even during
-            # faults.
-            with suppress(FencepostError):
-                await holder.session.ask(UpgradeCluster())
-            await asyncio.sleep(0.5)  # Wait in simulated time before the next campaign.
 
     async def _work(self, holder: HolderProcess, leader: Leader, steps: int) -> None:
         properties = self._properties
@@ -174,6 +166,7 @@ class Contenders:
         world.hooks.add(properties)
         self._properties.restored()
         world.start(host.name)
+        release(world)
         world.run_for(4 * self.ttl_ns)
         self.heal()
         self.serve_all()

@@ -1,14 +1,15 @@
 """Ends a run in which a majority of wrong clocks has made the cluster take a client's retry for a new command.
 
 Retention is measured in cluster time, which follows the majority of the clocks. If they step forward, the cluster
-forgets early, and can refuse a retry only if its id holds a time (docs/guarantees.md). The simulated clients' ids hold
-none. All properties assume that one id is one command, so none of them can judge the rest of such a run.
+forgets early. Below feature level 9 it can then refuse a retry only if its id holds a time, and the simulated clients'
+ids hold none. All properties assume that one id is one command, so none of them can judge the rest of such a run.
 """
 
 from __future__ import annotations
 
 from typing import Any
 
+from ...base.levels import FORGOTTEN_IDS_LEVEL
 from ...outbox.state.operation_id import time_in_id_ns
 from ...raft.core.entry import Entry
 from ...raft.core.events import Persist, Role
@@ -41,6 +42,8 @@ class EarlyExpiry(Property):
             self._step_ns = max(self._step_ns, skew_ns - self._lowest_ns)
 
     def applied(self, node: ObservedNode, entries: list[Entry], results: list[Any]) -> None:
+        if self.ledger.world.level >= FORGOTTEN_IDS_LEVEL:
+            return
         window_ns = self.ledger.world.retention.window_ns
         if self._step_ns <= window_ns // 2:
             return

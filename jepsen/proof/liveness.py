@@ -12,7 +12,6 @@ from contextlib import contextmanager
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
-from ...base.levels import STAMPS_LEVEL
 from ...base.units import MILLISECOND, SECOND
 from ...outbox.dispatch.policy import OnDead
 from ...outbox.state.backlog_limits import Limits
@@ -125,6 +124,8 @@ class Liveness:
         if leader is None:
             return "nobody leads"
         if not leader.active:
+            if leader.directory.identity.is_held and not self._excused:
+                self._stage.operator.repair()  # The release of an old backup needs an upgrade, and so every member.
             return f"the leader {leader.name} is not active"
         return ""
 
@@ -137,9 +138,8 @@ class Liveness:
             return why
         leader = self._world.leader()
         assert leader is not None
-        if self._world.incarnation > 1 and leader.levels.level < STAMPS_LEVEL:
-            self._ask(leader, "cluster.upgrade")
-            return "restored commands may be waiting for the upgrade"
+        if leader.directory.identity.is_held:
+            return "the cluster is still held"
         for name in leader.applier.cluster.pauses:
             self._ask(leader, "resource.resume", name=name)
             return f"resource {name} is paused"

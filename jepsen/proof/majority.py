@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from random import Random
 
-from ...base.levels import STAMPS_LEVEL
 from ...base.units import MILLISECOND, SECOND
 from ...raft.core.events import TakeSnapshot
 from ..sim.application import journal_entry
@@ -72,10 +71,8 @@ def _run_until(stage: Stage, holds: Callable[[], bool]) -> None:
 def _choose(stage: Stage, random: Random) -> list[str]:
     """The nodes to lose, including all damaged ones. Empty if the cluster cannot spare them, or any voter."""
     world, rafts = stage.world, [node.raft for node in stage.properties.ledger.nodes.values()]
-    if not rafts:
-        return []
-    if world.incarnation > 1 and not any(node.levels.level >= STAMPS_LEVEL for node in world.up()):
-        return []  # Restored commands wait for an upgrade, which needs every member.
+    if not rafts or (any(raft.is_founding for raft in rafts) and not stage.properties.ledger.leaderships):
+        return []  # The first election needs every voter.
     newest = max(rafts, key=lambda raft: raft.commit_index)
     committed_at, committed = newest.configuration_at(newest.commit_index)
     later = [raft.configuration for raft in rafts if raft.configuration_index > committed_at]

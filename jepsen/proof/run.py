@@ -23,6 +23,7 @@ from .initial_states.past import begin
 from .liveness import Liveness
 from .majority import lose_minority
 from .plan import Fault, Plan
+from .resubmitting import resubmit_forgotten
 from .schedule import DISASTERS, EXTRAS, SLOW_LOAD
 from .shrink import Failure
 from .stage import Stage
@@ -132,6 +133,8 @@ class Run:
         final_scan(world)
         if stage.contenders.restore_after_ns:
             stage.contenders.restore(stage.properties)
+        elif any(fault.kind == "clients.late-retry" for fault in plan.faults):
+            resubmit_forgotten(stage)
 
     def _inject(self, faults: Iterable[Fault], for_ns: int) -> None:
         for fault in faults:

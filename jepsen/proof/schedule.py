@@ -10,9 +10,8 @@ from random import Random
 from types import MappingProxyType
 from typing import Any, NamedTuple
 
-from ...base.levels import MACHINES_LEVEL, STAMPS_LEVEL
 from ...base.units import MILLISECOND, SECOND
-from ...raft.core.level import SUPPORTED_LEVEL
+from ...raft.core.level import FLOOR_LEVEL, SUPPORTED_LEVEL
 from ..sim.streams import stream
 from .faults import KINDS
 from .faults.kind import log_uniform
@@ -67,7 +66,7 @@ HOLDERS = 3
 HOLDERS_EVERY = 16
 """Every sixteenth seed also runs client processes that hold scopes, and injects faults into those processes too."""
 ON_END_EVERY = 4
-"""Every fourth seed uses follow-ups, if its cluster starts empty and at a feature level that supports them."""
+"""Every fourth seed uses follow-ups, if its cluster starts empty."""
 PRIORITIES_EVERY = 20
 """Every twentieth seed gives its nodes priorities."""
 LACKING = {0: "resource", 50: "nodes"}
@@ -77,9 +76,11 @@ MACHINE_KINDS = [name for name in KINDS if name.startswith("machine.")]
 ON_DISK_SHARE = 0.25
 """The share of machines on disk among the runs that start empty and have no holders. They get faults of their own."""
 VOTES_SHARE = 0.5
-"""The share of the machines on disk whose results wait for votes, from feature level 7."""
+"""The share of the machines on disk whose results wait for votes."""
 ENQUEUES_SHARE = 0.4
-"""The share of machines that enqueue, among the runs that start empty, at level 6 or later and without holders."""
+"""The share of machines that enqueue, among the runs that start empty and without holders."""
+KEEP_ROWS_SHARE = 0.7
+"""A run gets this second chance of keeping its rows, as a source does by default. So nine in ten do, if they can."""
 MAJORITY_ONLY_SHARE = 0.6
 """The share of runs that try to heal only a majority. Some have no voter to spare, so about half of all runs do it."""
 SLOW_LOAD = "snapshot.slow-load"
@@ -118,7 +119,7 @@ DIRECTED = {
     **{name: Focus(name, {"on_disk": 1}) for name in MACHINE_KINDS},
     SLOW_LOAD: Focus(SLOW_LOAD, {"snapshot_entries": 8}, faults=1),
     "observed.stale-holder": Focus("holder.pause", {"holders": HOLDERS}),
-    "observed.upgrade": Focus("cluster.upgrade", {"level": 1}),
+    "observed.upgrade": Focus("cluster.upgrade", {"level": FLOOR_LEVEL}),
 }
 DIRECTED_SEEDS = range(900_000_000, 900_000_000 + 20 * len(DIRECTED))
 """Seeds reserved for coverage. Each of them always produces one particular kind of fault or initial state."""
@@ -139,21 +140,20 @@ def plan_of(seed: int, scale: Scale = USUAL, *, nodes: int | None = None, focus:
     safety_ns = _around(shape, scale.safety_ns)
     settings: dict[str, Any] = _settings(stream(seed, "settings")) | {"holders": holders}
     settings["lacking"] = LACKING.get(seed % 100, "")
+    settings["keep_rows"] |= focus is NO_FOCUS and stream(seed, "kept rows").random() < KEEP_ROWS_SHARE
     machine = stream(seed, "state machine")
     settings["on_disk"] = int(machine.random() < ON_DISK_SHARE and focus is NO_FOCUS and not (hard_state or holders))
     if focus is not NO_FOCUS:
         # A limit, or smaller batches, would thin out the commands that a focus relies on.
         settings |= {"max_pending": 0, "one_per_lane": 0, "lacking": "", **focus.settings}
-    if settings["on_disk"] and settings["level"] < MACHINES_LEVEL:
-        settings["level"] = SUPPORTED_LEVEL  # At those levels, a machine on disk takes no commands.
     settings.setdefault("votes", int(settings["on_disk"] and stream(seed, "votes").random() < VOTES_SHARE))
-    may_enqueue = focus is NO_FOCUS and settings["level"] >= MACHINES_LEVEL and not (hard_state or holders)
+    may_enqueue = focus is NO_FOCUS and not (hard_state or holders)
     settings.setdefault("enqueues", int(may_enqueue and stream(seed, "enqueues").random() < ENQUEUES_SHARE))
     ends_short = focus is NO_FOCUS and stream(seed, "ending").random() < MAJORITY_ONLY_SHARE
     settings.setdefault("majority_only", int(ends_short))
     on_end = settings.get("on_end", focus is NO_FOCUS and seed % ON_END_EVERY == 3)
-    settings["on_end"] = int(on_end and not hard_state and settings["level"] >= 3)
-    settings["on_end_in_lane"] = int(settings["on_end"] and settings["level"] >= 5 and seed // ON_END_EVERY % 2 == 0)
+    settings["on_end"] = int(on_end and not hard_state)
+    settings["on_end_in_lane"] = int(settings["on_end"] and seed // ON_END_EVERY % 2 == 0)
     settings.setdefault("priorities", int(focus is NO_FOCUS and seed % PRIORITIES_EVERY == 17))
     quiet_ns = _around(shape, scale.quiet_heartbeats * settings["heartbeat_ms"] * MILLISECOND)
     for needed in INITIAL_STATES[hard_state].needs if hard_state else ():
@@ -168,8 +168,8 @@ def plan_of(seed: int, scale: Scale = USUAL, *, nodes: int | None = None, focus:
             faults += _faults(machine, MACHINE_KINDS, safety_ns, 2 * scale.pace_ns)
         faults = tuple(sorted(faults, key=lambda fault: fault.at_ns))
     settings["source"] = int(any(fault.kind in ("clients.rows", *FORGETTING) for fault in faults))
-    if hard_state or settings["level"] < STAMPS_LEVEL:
-        settings["keep_rows"] = 0  # Lower feature levels keep no rows.
+    if hard_state:
+        settings["keep_rows"] = 0
     if holders or settings["priorities"]:
         # Spread the faults out. At the usual pace, the cluster is seldom available long enough for a lease to expire,
         # or for a node with a priority to be given leadership.
@@ -252,7 +252,7 @@ def _settings(random: Random) -> dict[str, Any]:
         "retention_s": random.choice((0, 300)),
         "on_dead": random.choice(("continue", "block")),
         "queryable": random.choice((0, 1)),
-        "level": random.choice((1, 2, STAMPS_LEVEL, MACHINES_LEVEL, *[SUPPORTED_LEVEL] * 4)),
+        "level": random.choice([FLOOR_LEVEL] * 4 + [SUPPORTED_LEVEL] * 4),
         "horizon_s": random.choice((0, HORIZON_S, HORIZON_S)),
         "rate": random.choice((0, 10)),
         "max_pending": random.choice((0, 0, 8, 24)),

@@ -16,6 +16,7 @@ from ..invariants import DiskFate, Properties, all_properties
 from ..invariants.outbox.rows import NoFalseAlarm
 from ..invariants.outbox.stalls import StallsAreReported
 from ..invariants.outbox.waiting import BoundedWait, HonestHealth
+from ..sim.streams import stream
 from ..sim.users.clients import Client
 from ..sim.users.pipelining import PipeliningClient
 from .contenders import Contenders
@@ -24,6 +25,7 @@ from .early_expiry import EarlyExpiry
 from .fault_checks import FaultChecks
 from .operator import Operator
 from .recovering import delete_executed_rows, set_clocks, shown_lead_ns, to_resubmit
+from .releasing import Releaser
 from .subscribers import Subscribers
 from .tally import Tally
 
@@ -38,6 +40,8 @@ SUPERVISOR_EVERY_NS = 700 * MILLISECOND
 REFUSALS_MAX = 3
 """After this many failed starts, a node is no longer restarted, and the simulated operator has to replace it."""
 IN_FLIGHT_WITHIN_NS = 5 * SECOND
+HOLD_NS_MAX = 3 * SECOND
+"""The operator of a recovered cluster waits at most this long before asking for the release."""
 
 
 def between(one: list[str], other: list[str]) -> Links:
@@ -358,6 +362,8 @@ class Stage:
         members = [each for each in self.members() if each not in self.operator.absent]
         if name in self.damaged or self.operator.busy or any(each not in seen for each in members):
             return False
+        if any(seen[each].raft.is_founding for each in members) and not self.properties.ledger.leaderships:
+            return False  # The first election needs every voter.
         changing = [raft for each in members if (raft := seen[each].raft).configuration_index > raft.commit_index]
         configurations = [raft.configuration for raft in (*changing, *(node.raft for node in self.world.up()))]
         parts = [part for each in configurations for part in (each.voters, each.outgoing) if part]
@@ -468,6 +474,7 @@ class Stage:
             stage.damaged[name] = None
             stage.wiped[name] = tuple(other for other in recovery.members if other != name)
         stage.operator.promote(list(recovery.members))
+        Releaser(world, stream(world.seed, "hold").randrange(HOLD_NS_MAX))
         for name, resource, effect, lane, payload, *_ in resubmitted:
             stage.other_client().submit(
                 name, resource=resource, effect=effect, lane=lane, payload=payload, wait=Wait.COMMITTED

@@ -15,7 +15,7 @@ class LocalCluster(NodeProcesses):
     """The demo's cluster, and what tests need besides: TLS, new members, and access to each node's files.
 
     ``commands`` overrides ``command`` for individual nodes, and ``environment`` has further variables for all. With
-    ``initial_level=1`` the files omit that key, so that older versions can read them.
+    ``initial_level=0`` the files omit that key.
     """
 
     def __init__(

@@ -8,7 +8,7 @@ from itertools import chain
 from typing import Any
 
 from ...api.proposals.codec import MsgpackCodec
-from ...api.proposals.envelope import Delivery, Envelope, Retention, decode_envelope, encode_envelope
+from ...api.proposals.envelope import Delivery, Envelope, ProposalRetention, decode_envelope, encode_envelope
 from ...machines.hosts.memory.state import EmbeddedMachine
 from ...machines.protocols import ApplyContext
 from ...outbox.state.codec import Enqueued
@@ -88,4 +88,4 @@ def is_delivery(entry: Entry) -> bool:
 
 def journal_entry(operation_id: str, command: str) -> bytes:
     """A proposal encoded as ``Node.propose`` would send it."""
-    return encode_envelope(Envelope(operation_id, Retention(ids=IDS_KEPT), TEXT.encode(command)))
+    return encode_envelope(Envelope(operation_id, ProposalRetention(ids=IDS_KEPT), TEXT.encode(command)))

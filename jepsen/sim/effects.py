@@ -10,7 +10,7 @@ from ...base.errors import ResourceUnavailable
 from ...base.token import FencingToken
 from ...outbox.capabilities import Success
 from ...outbox.dispatch.calls.runtime import Completion
-from ...outbox.resource import Answered, Attempt, AttemptOutcome, AttemptStatus, Fence, Found, Guarantee
+from ...outbox.resource import Attempt, AttemptOutcome, AttemptStatus, Fence, Guarantee, QueryResult, QueryStatus
 from ...testing.virtual.loop import SimLoop
 from .resource import NO_TOKEN, OutsideResource, Request, ResourceSpec
 from .settings import tail_delay_ns
@@ -49,8 +49,8 @@ class ResourceClient:
     """``ports.Resource``: one process's client for a resource, with latency in both directions."""
 
     kind = "memory"
-    dedupes_by_place = False
-    refusal_tells = True
+    dedupes_by_position = False
+    refusal_is_definite = True
 
     def __init__(
         self, outside: OutsideResource, spec: ResourceSpec, thread: SimLoop, node: str, boot: int, chance: Random
@@ -112,8 +112,8 @@ class ResourceClient:
         finally:
             self.running.remove(call)
 
-    async def _look_up_successes(self, successes: Sequence[Success], server: str = "") -> list[Found]:
-        found: list[Found] = await self._call("look-up", NO_TOKEN, "", (), successes)
+    async def _look_up_successes(self, successes: Sequence[Success], server: str = "") -> list[QueryStatus]:
+        found: list[QueryStatus] = await self._call("look-up", NO_TOKEN, "", (), successes)
         return found
 
     async def _call(
@@ -173,6 +173,6 @@ class QueryableClient(ResourceClient):
 
     absence_is_final = True
 
-    async def query(self, attempt: Attempt) -> Answered:
-        answer: Answered = await self._call("query", NO_TOKEN, "", (attempt,))
+    async def query(self, attempt: Attempt) -> QueryResult:
+        answer: QueryResult = await self._call("query", NO_TOKEN, "", (attempt,))
         return answer

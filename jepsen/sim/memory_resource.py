@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from ...base.errors import FenceError, Outcome, ResourceUnavailable
 from ...base.token import FencingToken
 from ...outbox.handlers import Permanent, Retryable
-from ...outbox.resource import Answered, Attempt, AttemptOutcome, AttemptStatus, Fence, Guarantee
+from ...outbox.resource import Attempt, AttemptOutcome, AttemptStatus, Fence, Guarantee, QueryResult
 from ...resources.common.ledger.query import UNKNOWN, answer, still_holds
 from ...resources.common.ledger.records import AcceptedOperation, ClaimRecord, Ledger, Refusal, StoredFence, check_fence
 from ...resources.common.outcomes import Known, failed, replay, superseded, unknown_effect
@@ -47,8 +47,8 @@ class FakeResource:
     """
 
     kind = "memory"
-    dedupes_by_place = False
-    refusal_tells = True
+    dedupes_by_position = False
+    refusal_is_definite = True
 
     def __init__(
         self,
@@ -87,7 +87,7 @@ class FakeResource:
     def absence_is_final(self) -> bool:
         return self.guarantee is Guarantee.FENCED
 
-    async def query(self, attempt: Attempt) -> Answered:
+    async def query(self, attempt: Attempt) -> QueryResult:
         """Whether a command was applied. The store records every effect, so it can answer even for a naked resource."""
         self._reach()
         if self.guarantee is Guarantee.FENCED and (claimed := self._claimed) is not None:

@@ -19,7 +19,7 @@ from ...base.errors import Outcome as OutcomeOf
 from ...base.token import FencingToken
 from ...outbox.capabilities import Success
 from ...outbox.dispatch.policy import ActivationPolicy, DispatchPolicy, RetryPolicy
-from ...outbox.resource import Attempt, AttemptOutcome, Found, Guarantee
+from ...outbox.resource import Attempt, AttemptOutcome, Guarantee, QueryStatus
 from ...testing.virtual.loop import SimLoop
 from .memory_resource import Effect, FakeResource, MemoryStore
 from .settings import ResourceSettings
@@ -289,7 +289,8 @@ class OutsideResource:
                 result = _run_now(inner.query(request.attempts[0]))
             elif request.kind == "look-up":
                 result = [
-                    Found.APPLIED if self.holds(each.operation_id) else Found.NOT_APPLIED for each in request.successes
+                    QueryStatus.APPLIED if self.holds(each.operation_id) else QueryStatus.NOT_APPLIED
+                    for each in request.successes
                 ]
             else:
                 result = _run_now(inner.fence())

@@ -6,13 +6,15 @@ import asyncio
 import sqlite3
 import weakref
 from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
 from random import Random
-from typing import NamedTuple, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from ...base.errors import ResourceUnavailable
 from ...base.units import MILLISECOND, SECOND
+from ...outbox.sighting import Sighting
 from ...outbox.state.codec import Command
 from ...sources.sqlite import SCHEMA, SqliteTable
 from ...sources.table import CANCELLATION
@@ -42,8 +44,6 @@ class Database:
         self.lost_rows: set[str] = set()
         self.lost_cancellations: set[str] = set()
         """The operation ids of the rows and of the cancellations whose insertion a restore has undone."""
-        self.undated_cancellations: set[str] = set()
-        """Those of the cancellations that had already left the table in a restored backup that has no stamp."""
         self.server = 0
         """Incremented to break all connections."""
         self.withdrawn: set[str] = set()
@@ -111,9 +111,6 @@ class Database:
         self.load(backup)
         for row in self._insertions[backup.insertions :]:
             (self.lost_cancellations if row[1:3] == CANCELLATION else self.lost_rows).add(row.operation_id)
-        if not self.serial():
-            earlier = {row.operation_id for row in self._insertions[: backup.insertions] if row[1:3] == CANCELLATION}
-            self.undated_cancellations |= earlier - self.cancellations()
         self.restored = True
         self.lost_serials |= {each for each in self.serials if each > self.serial()}
         self.withdrawn |= rows - self.commands()
@@ -124,7 +121,6 @@ class Database:
         self.keep_ns, self.waited_for = other.keep_ns, other.waited_for
         self.inserted, self.cancelled = set(other.inserted), dict(other.cancelled)
         self.lost_rows, self.lost_cancellations = set(other.lost_rows), set(other.lost_cancellations)
-        self.undated_cancellations = set(other.undated_cancellations)
         self.has_unnamed_rows = other.has_unnamed_rows
         self.refused_elsewhere = set(self.refused())
 
@@ -165,12 +161,20 @@ class Database:
         return [name for (name,) in self.connection.execute("SELECT operation_id FROM fencepost_outbox ORDER BY id")]
 
 
+class _NoThread(ThreadPoolExecutor):
+    """Runs each call at once. Virtual time would run on while a real thread waits for the processor."""
+
+    def submit(self, call: Callable[..., T], /, *arguments: Any, **options: Any) -> Future[T]:
+        (done := Future[T]()).set_result(call(*arguments, **options))
+        return done
+
+
 class SimTable(SqliteTable):
     """One connection to a :class:`Database`. Each transaction takes virtual time before and after it happens."""
 
     def __init__(self, database: Database) -> None:
         super().__init__(SOURCE, Path(SOURCE), poll_s=POLL_S)
-        self._database = database
+        self._database, self._thread = database, _NoThread()
         self.batch_rows = database.batch_rows
         self._version_checked = True
         self._server = database.server
@@ -193,6 +197,10 @@ class SimTable(SqliteTable):
         if drawn < database.failing:
             raise ResourceUnavailable("the database did not answer")
         return result
+
+    async def sight(self, *, watch: bool) -> Sighting:
+        """A simulated cluster is lost as a whole, so no other is at work here."""
+        return Sighting(shows_users=True)
 
     async def now_ns(self) -> int:
         return self._database.time_ns()

@@ -16,13 +16,10 @@ from .keeper import LeaseKeeper
 
 
 class Quorum:
-    def __init__(
-        self, keeper: LeaseKeeper, leader_address: Callable[[str], str], require_level: Callable[[], None]
-    ) -> None:
+    def __init__(self, keeper: LeaseKeeper, leader_address: Callable[[str], str]) -> None:
         self._keeper = keeper
         self._loop = keeper.loop
         self._leader_address = leader_address
-        self._require_level = require_level
         self._reads = LocalReads(keeper.loop, leader_address)
 
     def require_leader(self, term: int = 0) -> int:
@@ -30,7 +27,6 @@ class Quorum:
         require_leader(self._loop, self._leader_address)
         if not self._keeper.term or term not in (0, self._keeper.term):
             raise NotLeader("leadership is changing", next_step="retry")
-        self._require_level()
         return self._keeper.term
 
     def confirm(self, reply: Reply[Any], body: Callable[[], Any]) -> None:

@@ -34,16 +34,18 @@ from ...api.proposals.envelope import (
 from ...api.proposals.fields import IN_MODELS
 from ...base.errors import CommandInvalid, FieldUnknown, MachineTooOld, ProposalRejected, StorageError
 from ...base.logs import get_logger
+from ...base.redaction import class_in
 from ...base.units import SECOND
+from ...client.command import check_id
 from ...outbox.service.admission import Demand
-from ...outbox.state.codec import Command, Enqueued, check_command
+from ...outbox.state.codec import Enqueued
 from ...raft.core.entry import Entry
 from ...raft.node.apply.verdicts import Abandoned, Scan
 from ...raft.node.waiters.proposals import Void
 from ...storage.shortage import shortage_behind
 from ..protocols import AnyMachine, ApplyContext, Digesting, takes_context
 from .dedupe import DELIVERED, Ids, Remembered
-from .error_text import described, name_entry, named, rejection_text, short_text
+from .error_text import name_entry, named, rejection_text, short_text
 from .feeding import Feeds
 from .program import RULES_VERSION, Policy, Program
 from .snapshot_head import Head
@@ -84,8 +86,8 @@ class CannotApply(Exception):
     ) -> None:
         """Raise it from the error that is to stop the node if the entry fails everywhere.
 
-        ``error`` is for the caller, and empty for an entry in ``skip_entries``. ``version`` is that of a migration.
-        ``is_clean`` says that the state holds no part of the entry.
+        ``reason`` is logged, so it quotes no error. ``error`` is for the caller, and empty for an entry in
+        ``skip_entries``. ``version`` is that of a migration. ``is_clean`` says that the state holds no part of it.
         """
         super().__init__(reason)
         self.index, self.error, self.version = index, error, version
@@ -93,7 +95,7 @@ class CannotApply(Exception):
 
 
 class BatchLost(Exception):
-    """A command has failed, and a machine that usually undoes it alone has lost the rest of its batch too."""
+    """A failed command has rolled back its whole batch and not only itself, so the state must be rebuilt."""
 
 
 class Orders(NamedTuple):
@@ -103,10 +105,10 @@ class Orders(NamedTuple):
     votes: bool = False
     abandoned: Mapping[int, Abandoned] = {}
     premature: Collection[int] = ()
-    """The ``skip_entries`` that were meant for another incarnation."""
+    """The ``skip_entries`` that were meant for another incarnation, and so are ignored."""
     scans: Mapping[int, Scan] = {}
     is_silent: Callable[[int], bool] = lambda index: False
-    """Whether an entry has enqueued nothing when the cluster first applied it."""
+    """Whether the entry enqueued nothing when the cluster first applied it. Then it enqueues nothing here."""
     knows_fields: bool = False
     """Whether this node's program has every field that the log admits."""
     on_leader: bool = False
@@ -122,7 +124,7 @@ class ProposalApplier(Generic[C, R]):
         self._machine: Any = machine
         self.name = type(machine).__name__
         self._disk_errors: tuple[type[Exception], ...] = (StorageError,)
-        """The exceptions from ``apply`` that do not mean that the program fails on the command."""
+        """These exceptions from ``apply`` blame this node's disk, so they are not a failure of the entry."""
         self.rejects = True
         """Whether :class:`ProposalRejected` is an answer, and not a failure."""
         self._takes_context = takes_context(machine)
@@ -150,11 +152,11 @@ class ProposalApplier(Generic[C, R]):
             self._user_digest = machine.state_digest
         engine = self.program.engine
         self._digest_version = 1 if (self._user_digest if engine is None else engine._digest) is None else 2
-        """Digests with and without the application's part are not compared, so that it can be added node by node."""
+        """Only digests of one version are compared, so the application can add its own digest node by node."""
         self.orders = Orders()
         self.skip_entries = frozenset(policy.skip_entries)
         self.skipped_locally = frozenset[int]()
-        """Those of them that were skipped before the log could record that."""
+        """The entries that were skipped before the log could record a skip."""
         self._warn_at_ns = self._sample_at_ns = 0
         self._has_fields = fields_of(commands) is not None
         self._tracked_from = 0
@@ -169,7 +171,7 @@ class ProposalApplier(Generic[C, R]):
         if envelope is None or isinstance(envelope, Delivery):
             raise CommandInvalid("this cluster has a state machine; propose with Node, or a Client newer than 0.7.0")
         if envelope.operation_id:
-            check_command(Command(envelope.operation_id, "-", "-", "", b""))
+            check_id(envelope.operation_id)
             if envelope.retention is None or min(envelope.retention) < 1:
                 raise CommandInvalid("a proposal with an id needs retention limits of at least 1")
         try:
@@ -187,7 +189,7 @@ class ProposalApplier(Generic[C, R]):
         return data
 
     def decode(self, command: bytes) -> C:
-        """Decode a proposal that has been checked. That may have happened with fewer calls on the stack."""
+        """Decode a checked proposal. A deeper stack than at its check must not make it fail now."""
         try:
             return self._decode(command)
         except RecursionError:
@@ -309,7 +311,7 @@ class ProposalApplier(Generic[C, R]):
     def _skips(self, entry: Entry, recalled: Executed | None, *, is_ending: bool = False) -> bool:
         """Whether to leave the entry out without remembering its id, as releases before 0.7.0 do.
 
-        For an entry that the machine has passed, that decides, because ``skip_entries`` may differ now.
+        If the machine has passed the entry before, that outcome stands, because ``skip_entries`` may have changed.
         """
         record = self.orders.abandoned.get(entry.index)
         if recalled:
@@ -380,13 +382,13 @@ class ProposalApplier(Generic[C, R]):
                 raise
             what = f"the migration to version {version} failed at entry {entry.index}"
             remedy = "correct the migration and start the node again"
-            reason, is_clean = f"{what} ({described(error)}); {remedy}", self.program.undoes and is_first
+            reason, is_clean = f"{what} ({type(error).__name__}); {remedy}", self.program.undoes and is_first
             is_clean &= not isinstance(error, BatchLost)
             raise CannotApply(reason, entry.index, named(error), version=version, is_clean=is_clean) from error
 
     def _context(self, entry: Entry, version: int) -> ApplyContext:
         context = ApplyContext(entry.index, entry.term, entry.time_ns, version)
-        if self.orders.rules < RULES_VERSION:  # Any other context, such as a test's, has the newest rules.
+        if self.orders.rules < RULES_VERSION:  # A context without this key has the newest rules.
             context.__dict__["rules"] = self.orders.rules
         # A trial only guesses the entry's index, and another proposal may get that index. The time keeps the default
         # ids of their commands apart.
@@ -415,7 +417,7 @@ class ProposalApplier(Generic[C, R]):
         return executed
 
     def _note_undone(self, index: int) -> None:
-        """The proposal at ``index`` has reached the machine, and has had no effect."""
+        """Called when the proposal at ``index`` has reached the machine, but has had no effect."""
 
     def _execute(self, entry: Entry, envelope: Envelope) -> Executed:
         is_clean = True
@@ -442,7 +444,7 @@ class ProposalApplier(Generic[C, R]):
                 raise
             if self.rejects and isinstance(error, ProposalRejected):
                 return REJECTED, b"", rejection_text(error)
-            reason = f"entry {entry.index} cannot be applied ({described(error)}); {_UPGRADE}, or correct it"
+            reason = f"entry {entry.index} cannot be applied ({type(error).__name__}); {_UPGRADE}, or correct it"
             is_clean &= not isinstance(error, BatchLost)
             raise CannotApply(reason, entry.index, named(error), is_clean=is_clean) from error
         names = ""
@@ -455,7 +457,7 @@ class ProposalApplier(Generic[C, R]):
         except Exception as error:  # The command is already applied and cannot be undone.
             if shortage_behind(error):
                 raise
-            _LOG.warning("result_not_encoded", index=entry.index, error=str(error))
+            _LOG.warning("result_not_encoded", index=entry.index, error=error)
             return Status.RESULT_LOST, b"", f"its result cannot be encoded: {short_text(error)}"
         if (size := len(data) + len(names)) > RESULT_BYTES_MAX:
             reason = f"its result has {size} bytes; the limit is {RESULT_BYTES_MAX} bytes"
@@ -467,7 +469,7 @@ class ProposalApplier(Generic[C, R]):
         index, executed = entry.index, (recorded.status, recorded.result, recorded.reason)
         # The program has raised on the leader. Every node now fails on the entry, so the usual verdict abandons it.
         if recorded.status == Status.ABANDONED:
-            reason = f"entry {index} has failed on the leader ({recorded.reason})"
+            reason = f"entry {index} has failed on the leader ({class_in(recorded.reason)})"
             raise CannotApply(reason, index, recorded.reason, version=version, is_clean=True)
         if recorded.status == REJECTED:
             return executed
@@ -484,7 +486,13 @@ class ProposalApplier(Generic[C, R]):
             if shortage_behind(error):
                 raise
             why, is_clean = NOT_REPLAYED + short_text(error), not isinstance(error, BatchLost)
-            raise CannotApply(f"at entry {index}, {why}", index, why, version=version, is_clean=is_clean) from error
+            raise CannotApply(
+                f"at entry {index}, {NOT_REPLAYED}{type(error).__name__}",
+                index,
+                why,
+                version=version,
+                is_clean=is_clean,
+            ) from error
         if not recorded.enqueued:
             return executed
         self.enqueued = [replace(each, index=index, time_ns=entry.time_ns) for each in recorded.enqueued]
@@ -512,7 +520,7 @@ class ProposalApplier(Generic[C, R]):
 
     def tracked(self) -> tuple[int, list[int]]:
         """From which index on it is known which proposals had no effect, and those proposals."""
-        unapplied = list(self._unapplied)  # This comes first, because the node's loop may be trimming both.
+        unapplied = list(self._unapplied)  # Copy first, since the node's loop may be trimming both of these.
         return self._tracked_from, unapplied
 
     def continue_from(self, head: Head | None, ids: Ids) -> None:

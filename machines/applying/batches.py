@@ -21,9 +21,9 @@ class Job(NamedTuple):
     entries: list[Entry]
     """Consecutive entries of any kinds."""
     ends_at_point: bool
-    """Whether the state's digest is wanted after the last of them."""
+    """Whether the batch must compute the state's digest after the last entry."""
     snapshot_index: int
-    """What the node's newest snapshot covers."""
+    """The index of the last entry that the node's newest snapshot covers."""
     has_time: Callable[[], bool]
     orders: Orders
 
@@ -34,7 +34,7 @@ class Batch:
 
     last_index: int
     results: list[bytes] = field(default_factory=list)
-    """One for each of the machine's entries."""
+    """One result for each entry that belongs to the application's machine."""
     enqueued: dict[int, Sequence[Enqueued]] = field(default_factory=dict)
     versions: dict[int, int] = field(default_factory=dict)
     """The machine's new version, by the index of the entry that has raised it."""
@@ -43,7 +43,7 @@ class Batch:
     scanned: tuple[int, tuple[str, bytes] | None] | None = None
     """The index of the last scan, and where the next one would begin."""
     contradicted: int = 0
-    """An abandoned entry that the machine's files have applied."""
+    """The first entry that the log has abandoned although the machine's files have applied it, or 0."""
     left_out: list[int] = field(default_factory=list)
     """The entries that the machine's files show as passed but not applied. A replay after a restart finds them."""
     is_edited: bool = False

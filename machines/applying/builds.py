@@ -48,7 +48,7 @@ def build_of_function(function: Callable[..., object]) -> str:
 def _hash_of(*groups: Iterator[object]) -> str:
     hasher = blake2b(digest_size=8)
     for parts in groups:
-        # The application's objects may raise anything when they are inspected, and do so on every node.
+        # Inspecting the application's objects may raise. It does so on every node, so the hashes still agree.
         with suppress(Exception):
             for part in parts:
                 hasher.update(msgspec.msgpack.encode(part if isinstance(part, bytes) else ascii(part)))
@@ -99,7 +99,7 @@ class _Build:
             yield from self._callable(target.__func__)
             yield from self._class(target.__self__ if isinstance(target.__self__, type) else type(target.__self__))
         elif isinstance(target, FunctionType):
-            # The standard library's code may change with a patch release of Python.
+            # The standard library's code is left out, because it may change with a patch release of Python.
             if _package_of(target.__globals__.get("__name__")) not in _STANDARD:
                 yield _constant(target.__code__)
                 yield from [target._library] if hasattr(target, "_library") else []
@@ -128,7 +128,7 @@ class _Build:
                 yield patiently(lambda: read(path)).replace(b"\r\n", b"\n")
 
     def _shape(self, kind: types.Type) -> Iterator[object]:
-        # The order within a union can depend on which equal annotation Python has cached first.
+        # Sort the union, because its order can depend on which equal annotation Python has cached first.
         for option in sorted(alternatives(kind), key=lambda each: (type(each).__name__, str(getattr(each, "tag", "")))):
             cls = getattr(option, "cls", None)
             if cls in self._records:

@@ -9,7 +9,7 @@ from collections.abc import Iterable
 import msgspec
 from msgspec.structs import replace
 
-from ...api.proposals.envelope import Retention, Status
+from ...api.proposals.envelope import ProposalRetention, Status
 from ...base.units import SECOND
 
 _MS = 1_000_000
@@ -64,7 +64,7 @@ class Ids:
         This is only for reports. It is not replicated, and starts at 0 again after a snapshot is restored.
         """
         self.endings: dict[str, int] = {}
-        """By follow-up: ``DELIVERED``, or the lane position at which it was skipped. These ids do not expire."""
+        """For each follow-up, ``DELIVERED`` or the lane position at which it was skipped. These do not expire."""
 
     def __len__(self) -> int:
         return len(self._order)
@@ -101,7 +101,7 @@ class Ids:
         """Whether the id of an entry with a higher index than this may have expired."""
         return self.forgotten_ns > 0 and (self.forgotten_index or self._order[0].index - 1) > index
 
-    def remember(self, record: Remembered, retention: Retention, *, keeps_ids: bool = False) -> None:
+    def remember(self, record: Remembered, retention: ProposalRetention, *, keeps_ids: bool = False) -> None:
         """Add a record, and drop older ones that exceed ``retention``.
 
         With ``keeps_ids``, the limit of bytes drops only results. Their size can differ between two releases, and the
@@ -137,7 +137,6 @@ class Ids:
             self._emptied += 1
 
     def records(self) -> list[Remembered]:
-        """Return a copy of the records."""
         return list(self._order)
 
 

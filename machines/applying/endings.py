@@ -23,10 +23,9 @@ import msgspec
 from ...api.proposals.codec import checked
 from ...api.proposals.envelope import Delivery, Status, decode_result, encode_envelope
 from ...base.errors import FencepostError, ResourceUnavailable
-from ...base.levels import MACHINES_LEVEL, VERDICTS_LEVEL
 from ...base.token import FencingToken
 from ...outbox.dispatch.policy import RetryPolicy
-from ...outbox.resource import Answered, Attempt, AttemptOutcome, Found, Guarantee
+from ...outbox.resource import Attempt, AttemptOutcome, Guarantee, QueryResult, QueryStatus
 from ...outbox.state.bookkeeping import HISTORY_ROWS_MAX
 from ...outbox.state.command_state import CommandState
 from ...outbox.state.follow_up_ids import follow_up_id_of
@@ -64,7 +63,6 @@ class Deliveries:
     outbox: OutboxState
     machine: ProposalApplier[Any, Any]
     admits: Callable[[bytes], bool]
-    require_level: Callable[[str, int], None]
     delivered: Callable[[str, int], None]
     """Is told the id of each ending or timer that the machine has applied, and the index of that entry."""
     at_once: int = BATCH_LIMIT
@@ -77,7 +75,7 @@ class Deliveries:
     def propose(self, term: int, commands: Mapping[Attempt, bytes], done: Callable[[_Outcomes], None]) -> None:
         sink, entries, forget = _Sink(self, len(commands), done), {}, self._finished()
         for attempt, command in commands.items():
-            origin = _origin_of(self.outbox, attempt) if self.loop.applier.cluster.level >= VERDICTS_LEVEL else ""
+            origin = _origin_of(self.outbox, attempt)
             entry = encode_envelope(
                 Delivery(_name_of(attempt), None, command, term, attempt.index, forget, attempt.effect, origin)
             )
@@ -89,7 +87,7 @@ class Deliveries:
             self.append(list(entries.values()), sink, list(entries))
 
     def _finished(self) -> list[str]:
-        names = list(self.machine.ids.endings)  # A machine on disk may be adding to them on its thread.
+        names = list(self.machine.ids.endings)  # Copy the keys, since a machine's thread may be adding some.
         return list(filter(self._is_finished, names))[:_FORGOTTEN_AT_ONCE]
 
     def _is_finished(self, name: str) -> bool:
@@ -100,16 +98,13 @@ class Deliveries:
         return bool(timer) and position != str(command.lane_position)
 
     def _refusal(self, term: int, attempt: Attempt, entry: bytes) -> AttemptOutcome | None:
-        # An earlier attempt's success may have been recorded meanwhile, and the machine may have forgotten the id.
+        # Do not repeat a finished command. The machine may have forgotten its id, and would apply it twice.
         command = self.outbox.by_id.get(attempt.operation_id)
         if command is None or command.state in TERMINAL or not self.loop.leads_in(term):
             return BEHIND
         if len(entry) > (limit := self.loop.raft.options.entry_bytes_max):
             return again(f"the machine's proposal has {len(entry)} bytes; the limit is {limit} bytes")
         try:
-            if _is_timer(attempt):  # A leader of release 0.6.0 would let the machine forget its name too early.
-                self.require_level("a timer", VERDICTS_LEVEL)
-            self.require_level("an ending for the state machine", MACHINES_LEVEL)
             return None if self.admits(entry) else BEHIND
         except FencepostError as error:
             return waits(f"{error.message}; {error.next_step}".removesuffix("; "))
@@ -120,7 +115,7 @@ def _is_timer(attempt: Attempt) -> bool:
 
 
 def _name_of(attempt: Attempt) -> str:
-    """What the machine remembers. A timer's id can be used again after the retention, for a new timer."""
+    """The name that the machine remembers. A timer's includes its index, because a later timer may reuse its id."""
     return f"{attempt.operation_id}@{attempt.index}" if _is_timer(attempt) else attempt.operation_id
 
 
@@ -130,10 +125,10 @@ class _Ending(msgspec.Struct):
 
 
 def _origin_of(outbox: OutboxState, attempt: Attempt) -> str:
-    """The text from which an ending's commands get their default ids. It must survive a restore or a redo.
+    """The text from which an ending's commands get their default ids, which must survive a restore or a redo.
 
-    The follow-up's own id does not. A command that is redriven and fails again has a new ending, so failures are
-    counted.
+    The follow-up's own id does not survive those, so it is not used. A command that is redriven and fails again has a
+    new ending, so the text includes the number of the failure.
     """
     if _is_timer(attempt):
         return "timer-" + hashlib.blake2b(attempt.operation_id.encode(), digest_size=16).hexdigest()
@@ -190,7 +185,7 @@ class MachineResource(LocalFenceAdapter):
     one_per_lane = absence_is_final = True
     no_modes = ("only the log changes the state machine", "none is needed")
     deliveries: Deliveries
-    """Set when the node is wired."""
+    """This is set when the node is wired."""
 
     def __init__(self, to_command: Mapping[str, Callable[[bytes], object]], cluster_id: str) -> None:
         super().__init__(MACHINE, to_command, cluster_id, concurrency=2)
@@ -202,16 +197,16 @@ class MachineResource(LocalFenceAdapter):
     async def close(self) -> None:
         pass
 
-    async def query(self, attempt: Attempt) -> Answered:
+    async def query(self, attempt: Attempt) -> QueryResult:
         """A leader has applied every entry of an earlier term that will ever commit, so the answer is final."""
         node = self.deliveries.loop
         is_delivered = self.deliveries.machine.ids.endings.get(_name_of(attempt)) == DELIVERED
         staged_index = node.raft.apply_reported if is_delivered else 0
-        while node.applier.last_applied < staged_index:  # The entry could still be abandoned.
+        while node.applier.last_applied < staged_index:  # Wait for the entry, which could still be abandoned.
             if node.applier.stalled:
                 raise ResourceUnavailable(node.applier.stalled)
             await asyncio.sleep(_SETTLE_POLL_S)
-        return Answered(Found.APPLIED, _RESULT) if is_delivered else Answered(Found.NOT_APPLIED)
+        return QueryResult(QueryStatus.APPLIED, _RESULT) if is_delivered else QueryResult(QueryStatus.NOT_APPLIED)
 
     async def _attempt(self, token: FencingToken, holder: str, attempt: Attempt) -> AttemptOutcome:
         return (await self._batch(token, holder, [attempt]))[0]

@@ -73,7 +73,7 @@ def add_command(
 
 
 def add_cancellation(context: ApplyContext, given_id: object) -> None:
-    """No command has an invalid id, so there is nothing to cancel for one."""
+    """Enqueue a cancellation. An invalid id is ignored, because no command can have it."""
     enqueued = _enqueued_in(context)
     if name := _if_valid("operation_id", given_id):
         enqueued.append(Enqueued(context.index, len(enqueued), context.term, context.time_ns, name, cancels=True))

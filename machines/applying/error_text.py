@@ -1,4 +1,4 @@
-"""Turns the errors of an application into text that can be stored, logged and sent to a caller."""
+"""Turns the errors of an application into text that can be stored and sent to a caller."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from ...base.values import encodable
 
 
 def name_entry(error: Exception, where: str) -> None:
-    """What looks like damage may be caused by the entry itself, and then every node stops at it."""
+    """Add the entry to a report of damage, because the entry itself may be the cause and stop every node."""
     if isinstance(error, StorageCorrupt):
         error.message += f" ({where})"
         error.args = (error.message,)
@@ -28,10 +28,5 @@ def rejection_text(error: ProposalRejected) -> str:
 def named(error: Exception) -> str:
     try:
         return f"{type(error).__name__}: {short_text(error)}"
-    except Exception:  # Its ``__str__`` is the application's too.
+    except Exception:  # The application's ``__str__`` may raise too.
         return type(error).__name__
-
-
-def described(error: Exception) -> str:
-    name, _, text = named(error).partition(": ")
-    return f"{name}: {text!r}"

@@ -73,9 +73,9 @@ class _TooLargeError(Exception):
 class _Feature:
     text: str
     exempt_by: frozenset[int]
-    """The wildcards that allow it."""
+    """If one of these wildcards is admitted, the feature is allowed although a member lacks it."""
     only_if: int = _TYPED
-    """The condition without which it is allowed."""
+    """The feature is checked only if this condition holds for all members."""
     strict_if: int | None = None
     """The condition under which a member that lacks this field fails on it, even if it holds its default."""
     is_kind: bool = False
@@ -87,7 +87,7 @@ class _Place:
 
     values: dict[object, str] = field(default_factory=dict)
     records: list[tuple[Record, str | None, dict[object, _Field]]] = field(default_factory=list)
-    """Each with the name of its kind, if it has a tag."""
+    """Each record, with the name of its kind if it has a tag, and its fields."""
     items: _Place | None = None
     entries: tuple[_Place, _Place] | None = None
     """The keys and the values of a dict."""
@@ -245,7 +245,7 @@ class Features:
         for key, each in keyed_fields(record).items():
             inner = path.down(f"#{key}" if is_array(record) else f".{key}", f".{each.name}")
             self._add(inner.name, _Feature(f"the field {inner}", inner.exempt_by, strict_if=strict))
-            # Within a Pydantic model, a default is written as a JSON value.
+            # Within a Pydantic model a default is written as a JSON value, so both encodings count as the default.
             encoders = () if each.required else (self._codec.encode, lambda value: self._codec.encode(plain(value)))
             defaults = tuple(default_of(each, encode) for encode in encoders)
             yield key, _Field(inner.name, defaults, self._learn(each.type, inner))

@@ -12,11 +12,11 @@ from ...outbox.service.admission import Demand, Fed
 from ...outbox.state.codec import Enqueued
 
 EFFECTS_MAX = 64
-"""The most effects that are remembered for one kind. A machine could take their names from its commands."""
+"""The most effects that are remembered for one kind, since a machine could name them after its commands."""
 
 
 class Feeds(dict[type | str, Demand]):
-    """By the class of the machine's command or, for an ending, by the effect of its follow-up.
+    """The expected demand of each class of command and, for endings, of each effect of a follow-up.
 
     A demand is replaced and never changed, since another thread reads it.
     """

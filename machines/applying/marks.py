@@ -1,4 +1,4 @@
-"""A *mark* is 64 bits that describe what became of an entry on one node (docs/reference/machines.md).
+"""A *mark* is 64 bits that describe what became of an entry on one node (docs/contributing/machines.md).
 
 It is a stored format. The upper half hashes what the entry has changed, the next 31 bits hash its result, and the
 lowest bit says whether it has enqueued anything. A hash of 0 is unknown, and agrees with every other.
@@ -28,7 +28,7 @@ _decode = msgspec.msgpack.Decoder(Marks).decode
 
 
 def mark_of(has_effect: bool, written: int, result: bytes, enqueued: Sequence[Enqueued]) -> int:
-    """The text of a rejection is left out, because it may hold an address or come from the library."""
+    """Compute a mark. It leaves out a rejection's text, which may hold an address or come from the library."""
     if not has_effect:
         return _UNDONE
     changed = (written + 3) & _HALF
@@ -50,7 +50,7 @@ def has_result(mark: int) -> bool:
 
 
 def without_result(mark: int) -> int:
-    """Another build may return more, or in other words."""
+    """Drop the hash of the result, because another build may rightly return more fields or other words."""
     return mark & ~_RESULT
 
 

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from ...api.proposals.codec import Codec, fields_of
-from ...api.proposals.envelope import Retention, decode_envelope
+from ...api.proposals.envelope import ProposalRetention
 from ...base.errors import ConfigurationError, MachineTooOld
 from ...base.logs import get_logger
 from ..engine import Engine
@@ -20,7 +20,7 @@ from .features import Features
 _LOG = get_logger("fencepost.embedding")
 
 MACHINE_VERSION_MAX = 10_000
-"""``migrate`` is called for every version on the way, so a date cannot serve as a version."""
+"""The highest version. It is low because ``migrate`` runs for every version on the way, which rules out dates."""
 KINDS_BYTES_MAX = 8 << 10
 """The most that the names of the kinds may add to a handshake. If they are longer, none is announced."""
 
@@ -41,7 +41,7 @@ class Policy(NamedTuple):
     on_error: str | None = None
     skip_entries: Collection[int] = ()
     hold_version: bool = False
-    retention: Retention = Retention()
+    retention: ProposalRetention = ProposalRetention()
 
 
 class Abilities(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -101,12 +101,6 @@ class Program:
         wishes = self.votes, self._policy.hold_version, self.on_leader
         return Abilities(self.build, self.features.known, self.library, RULES_VERSION, *wishes)
 
-    def kind_of(self, proposal: bytes) -> str | None:
-        """The kind of a checked proposal."""
-        command = envelope.command if (envelope := decode_envelope(proposal)) else None
-        value = None if command is None else self._commands.decode(command)
-        return str(value.__struct_config__.tag) if isinstance(value, msgspec.Struct) else None
-
     def require(self, version: int, holder: str) -> None:
         """Raise :class:`MachineTooOld` unless this program has ``version``, which was found in ``holder``."""
         if version > self.version:
@@ -119,7 +113,7 @@ class Program:
 def declared_version(machine: Any) -> int:
     name = type(machine).__name__
     if not takes_context(machine):
-        # This form of ``apply`` is older than versions, so its class may use the attribute for something else.
+        # This form of ``apply`` predates versions, so the attribute may mean something else and is ignored.
         if hasattr(type(machine), "machine_version"):
             _LOG.warning("machine_version_ignored", machine=name, next_step="define apply(self, context, proposal)")
         return 1

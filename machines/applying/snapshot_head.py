@@ -36,7 +36,7 @@ class DiskHead(NamedTuple):
     """Whether the application's chunks follow. Otherwise its files are durable up to ``position``."""
     tracked_from: int
     unapplied: list[int]
-    """The proposals from ``tracked_from`` on that had no effect. The ids alone do not tell of rejected ones."""
+    """The proposals from ``tracked_from`` on that had no effect. The ids alone would not show rejections."""
 
 
 class Head(NamedTuple):
@@ -47,7 +47,7 @@ class Head(NamedTuple):
     disk: DiskHead | None = None
     endings: dict[str, int] | None = None
     undone: list[int] | None = None
-    """The indexes of those commands. Nothing is known of the entries before the first item, which is no such index."""
+    """The first item is the index from which the list is complete. The rest are rejected or abandoned entries."""
     forgotten_index: int = 0
 
 

@@ -1,4 +1,4 @@
-"""A *trial* runs proposals on the leader, rolls them back, and gives their entries (docs/reference/machines.md)."""
+"""A *trial* runs proposals on the leader, rolls them back, and gives their entries (docs/contributing/machines.md)."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 
 from ...api.proposals.envelope import APPLIED, NOT_RUN, REJECTED, Recorded, Status, decode_version, encode_recorded
 from ...base.logs import get_logger
+from ...base.redaction import class_in
 from ...raft.core.entry import Entry, EntryKind
 from ..engine import Engine
 from .applier import CannotApply, Orders, ProposalApplier, has_effect
@@ -55,7 +56,12 @@ def run_trial(applier: ProposalApplier[Any, Any], machine: Engine, trial: Trial)
             try:
                 status, result, reason = executed = applier.try_out(entry, seen) or (NOT_RUN, b"", "")
             except CannotApply as failure:
-                _LOG.error("apply_raised", error=failure.error, exc_info=failure.__cause__)
+                _LOG.error(
+                    "apply_raised",
+                    error=class_in(failure.error),
+                    next_step="fencepost machine status",
+                    exc_info=failure.__cause__,
+                )
                 status, result, reason = executed = int(Status.ABANDONED), b"", failure.error
                 goes_on &= failure.is_clean
             head, script = (proposal, trial.term, base, applier.version, trial.time_ns), take_script()

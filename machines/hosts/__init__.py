@@ -1,1 +1,1 @@
-"""Runs the application's machine, in memory or on disk, behind one interface (docs/reference/machines.md)."""
+"""Runs the application's machine, in memory or on disk, behind one interface (docs/contributing/machines.md)."""

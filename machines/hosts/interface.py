@@ -69,10 +69,10 @@ class Clearance(Protocol):
         """The orders for the entry at ``index``, and the last entry for which they hold too."""
 
     def staged(self, first: int, orders: Orders, batch: Batch) -> None:
-        """The batch that began with the entry ``first`` has ended."""
+        """Called when the batch that began with the entry ``first`` has ended."""
 
     def idle(self) -> None:
-        """A batch on a thread has ended, and the next one has had its chance to begin."""
+        """Called after a batch on a thread has ended, and the next one has had its chance to begin."""
 
     def cleared_index(self) -> int:
         """The last index that may be applied."""
@@ -90,10 +90,10 @@ class Clearance(Protocol):
 
 
 class MachineHost(Protocol):
-    """Except for ``prepare``, ``admit`` and ``state_space``, its methods are called on the node's loop.
+    """Runs the machine. Its methods are called on the node's loop, except ``prepare``, ``admit`` and ``state_space``.
 
-    So is each ``done``. A host for memory calls ``done`` at once, and a host for disk after its thread. Jobs end in
-    order. An error that the node cannot survive stops the loop, and ``done`` is then not called.
+    Each ``done`` is called there too: at once by a host for memory, and after the thread's job by a host for disk. Jobs
+    end in order. An error that the node cannot survive stops the loop, and ``done`` is then not called.
     """
 
     keeps_files: bool
@@ -112,7 +112,7 @@ class MachineHost(Protocol):
 
     @property
     def stuck_queries(self) -> list[str]:
-        """Where each query is that does not end although its callers have gone."""
+        """The source location of each query that keeps running although its callers have gone."""
 
     def query_counts(self) -> dict[str, int]:
         """The numbers of ``interrupted`` and ``stuck`` queries, if queries run on threads."""
@@ -130,7 +130,7 @@ class MachineHost(Protocol):
 
     @property
     def snapshot_bytes(self) -> int:
-        """The size of an ordinary snapshot, which paces them."""
+        """The size of an ordinary snapshot, which decides how often one is taken."""
 
     @property
     def rewrite(self) -> Rewrite | None:
@@ -165,7 +165,7 @@ class MachineHost(Protocol):
     def start(self, site: Site) -> None: ...
 
     def install(self, snapshot: Snapshot | None, done: Callable[[str], None], *, is_wrong: bool) -> None:
-        """Bring the machine to the adopted snapshot. ``done`` gets why that takes a copy, or an empty text.
+        """Bring the machine to the adopted snapshot. ``done`` gets the reason if a copy is needed, or else ``""``.
 
         With ``is_wrong``, files are replaced even if they are ahead of the snapshot.
         """
@@ -184,7 +184,7 @@ class MachineHost(Protocol):
     def try_out(self, trial: Trial, done: Callable[[Tried], None]) -> None: ...
 
     def capture(self, whole: bool, clearance: Clearance, done: OnCaptured) -> None:
-        """A copy of the machine's files fails unless ``clearance`` lets it leave this node."""
+        """Capture a snapshot. A copy of the machine's files fails unless ``clearance`` lets it leave this node."""
 
     def read(self, query: Query, staged_index: int) -> None:
         """Answer from a state that includes ``staged_index``."""

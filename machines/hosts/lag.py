@@ -27,7 +27,7 @@ class LagWatch(LoopObserver):
         self._shortage = shortage
         self._limit_ns = LAG_TIMEOUTS * loop.raft.options.election_timeout
         self._deadlines: deque[tuple[int, int]] = deque()
-        """Each is a time, and the index that should be applied by then."""
+        """Pairs of a time and the index that should be applied by then."""
         self._look_at = self._due_index = 0
 
     def before_turn_ends(self, now: int) -> None:

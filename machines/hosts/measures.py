@@ -12,7 +12,7 @@ class MachineMeasures:
         self.proposals = self.rejections = self.reads = 0
         self.batches = Seconds(EFFECT_BOUNDS_S)
         self.counted_index = 0
-        """No batch counts that has an entry up to here. A replay would look like a burst of proposals."""
+        """Batches that begin at or before this index are not counted, or a replay would look like a burst."""
         self._rejected = 0
 
     def add(self, first_index: int, batch: Batch, rejected: int, took_ns: int) -> None:

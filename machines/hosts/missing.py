@@ -68,7 +68,7 @@ class ProposalGuard:
         # Hand over even for a proposal of plain bytes, because a client sends those until it has learned of a machine.
         if self.hands_over():
             return False
-        entry, _ = unwrap(data)  # A leader without the machine gets a forwarded command still wrapped.
+        entry, _ = unwrap(data)  # Unwrap it, because a leader without the machine has not done so.
         if decode_envelope(proposal_in(entry)) is not None and not self._majority_has_machine():
             machines = self._machines()
             if lacking := [node for node in raft.configuration.members if machines.get(node) is False]:

@@ -40,7 +40,7 @@ class Staging(LoopObserver):
         self.busy = True
         self.staged_index = 0
         self.reached_index = 0
-        """The highest ``staged_index`` so far. That is lower only while the machine is rebuilt."""
+        """The highest ``staged_index`` so far. The two differ only while the machine is being rebuilt."""
         self.last_proposal = 0
         """The staged index after the last batch that had one of the machine's entries."""
         self.entry_ns: float = host.entry_ns_min
@@ -69,12 +69,12 @@ class Staging(LoopObserver):
         self._wanted = 0
         self._has_asked = False
         self._in_call = False
-        """Whether the loop is calling. It then needs no notice of what it can do next."""
+        """Whether the loop is calling this object now. It then goes on by itself, and need not be woken."""
 
     def start(
         self, site: Site, clearance: Clearance, older: Iterable[Entry], to_outbox: Callable[[Sequence[Enqueued]], None]
     ) -> None:
-        """``opened`` completes once the machine is open, or the node has stopped."""
+        """Open the machine. ``opened`` completes once it is open, or the node has stopped."""
         self._loop, self._clearance, self._to_outbox = site.loop, clearance, to_outbox
         self._shortage = site.directory.shortage
         self.opened: asyncio.Future[None] = site.loop.event_loop.create_future()
@@ -117,6 +117,11 @@ class Staging(LoopObserver):
             self._has_asked = wanted > 0
             loop.feed(StateWanted(loop.now(), wanted))
 
+    def stalled_with_error(self) -> str:
+        """Why the node is stalled, for the status. The reason alone names only the class of the application's error."""
+        reason, error = self._loop.applier.stalled, self.failure.error if self.failure else ""
+        return f"{reason}; the error: {error!r}" if reason and error not in reason else reason
+
     def give_way(self, reason: str, index: int, *, wants_copy: bool) -> None:
         """Serve nothing until a copy of ``index`` or later has been installed."""
         self._given_way, self._wanted = reason, index if wants_copy else 0
@@ -128,7 +133,7 @@ class Staging(LoopObserver):
         self._loop.soon(self.wake)
 
     def go_on(self) -> None:
-        """The log has abandoned the entry that failed."""
+        """Resume staging, because the log has abandoned the entry that failed."""
         self.failure = None
         if self._is_tainted:
             self._rebuild()
@@ -149,7 +154,7 @@ class Staging(LoopObserver):
         if self.staged_index < self.reached_index:
             if self.staged_index >= self._loop.raft.log.previous_index:
                 return self.reached_index
-            self._rebuild()  # A snapshot has been finished meanwhile, and the log is compacted.
+            self._rebuild()  # The log is now compacted past the rebuild, so begin again from the newer snapshot.
             return 0
         if self._loop.applier.unavailable or len(self._entries) >= AHEAD_ENTRIES_MAX:
             return 0
@@ -193,7 +198,7 @@ class Staging(LoopObserver):
             self._clearance.idle()
 
     def try_out(self, trial: Trial, done: Callable[[Tried], None]) -> None:
-        """The machine must not be busy. ``done`` is not called if the state is replaced or lost meanwhile."""
+        """Run a trial on the idle machine. ``done`` is not called if the state is replaced or lost meanwhile."""
         installs = self._installs
 
         def tried(outcome: Tried) -> None:
@@ -236,7 +241,7 @@ class Staging(LoopObserver):
         self._confirm_reads()
 
     def _look_at_damage(self) -> None:
-        """Queries and copies meet damage on their own threads. What is staged by then may still be applied."""
+        """React to damage that another thread has found. The entries that are staged may still be applied."""
         if self.host.damage is not None and not self.busy and not self._lack:
             self._replaced("")
 
@@ -288,7 +293,7 @@ class Staging(LoopObserver):
         return self.applier.check_proposal(data)
 
     def read(self, query: Query) -> int:
-        """Returns a number for :meth:`confirm`. Raises :class:`NotLeader` if no query may see the state now."""
+        """Start a query, and return a number for :meth:`confirm`. Raises :class:`NotLeader` if none may run now."""
         if reason := self._loop.applier.unavailable:
             raise NotLeader(reason)
         self.measures.reads += 1
@@ -383,7 +388,7 @@ class Staging(LoopObserver):
         if (damage := self.host.damage) is not None:
             lack = damage.message
         if lack and self._loop.is_sole_voter():
-            remedy = "put the machine's current files back, or restore a backup with --hold"
+            remedy = "put the machine's current files back, or restore a backup"
             return self._loop.fail(damage or StateMismatch(f"{lack}, and no other voter has it", next_step=remedy))
         self._loading, self._lack, self.staged_index = "", lack, self.reached_index
         return self._show()

@@ -20,7 +20,7 @@ from ...storage.disk import Disk, File, write_fully
 from ...storage.statefiles import TEMPORARY, create_anew
 
 RESULT_BYTES_MAX = 1024
-"""Of a longer outcome, the file keeps only whether the proposal was applied."""
+"""If an outcome is longer than this, the file keeps only whether the proposal was applied."""
 BLOCK_BYTES = 1 << 20
 """The file is read and copied in blocks of this size."""
 

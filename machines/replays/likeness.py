@@ -21,7 +21,7 @@ _SEPARATORS = re.compile(r"[\s,;|(){}\[\]]+")
 
 def change_between(first: bytes, again: bytes, codec: Codec[Any]) -> str:
     """How an entry's encoded outcome has changed, as the end of a sentence about it. Empty if it has not."""
-    if not first or not again:  # A migration has no outcome.
+    if not first or not again:  # A migration has no outcome, so there is nothing to compare.
         return ""
     old, new = decode_result(first), decode_result(again)
     # This is no change of logic. The entry was skipped or refused by a decision that is logged elsewhere.
@@ -53,7 +53,7 @@ def _say_the_same(old: bytes, new: bytes, codec: Codec[Any]) -> bool:
             one, other = (msgspec.to_builtins(each, enc_hook=vars) for each in (codec.decode(old), value))
         is_record = isinstance(value, msgspec.Struct) or hasattr(value, "_fields")
         if is_record and isinstance(one, list | tuple) and isinstance(other, list | tuple):
-            return all(map(_alike, one, other))  # A record that is stored as an array gains its fields at the end.
+            return all(map(_alike, one, other))  # Ignore extra items, which are fields that a release has added.
         return _alike(one, other)
     except Exception:  # A custom codec may raise anything. What cannot be read is not known to differ.
         return True

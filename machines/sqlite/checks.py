@@ -1,4 +1,4 @@
-"""What is done once to a file of unknown origin: a copy, or one that another release or SQLite has written."""
+"""Checks and repairs for a file of unknown origin: a copy, or one that another release or SQLite has written."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ _COMPUTED_INDEXES = f"""SELECT DISTINCT i.name
     WHERE t.type = 'table' AND t.rootpage AND k.key AND (i.partial OR k.cid = -2
         OR upper(k.coll) NOT IN ('BINARY', 'NOCASE', 'RTRIM')
         OR k.cid IN (SELECT cid FROM pragma_table_xinfo(t.name) WHERE hidden = 2)){INTERNAL}"""
-"""Those with a condition, an expression, a collation of the application or a virtual column."""
+"""Finds the indexes that have a condition, an expression, a collation of the application or a virtual column."""
 
 
 def check_structure(db: Connection) -> None:
     """Raise StateDamaged unless the file's trees are well formed.
 
-    SQLite reports that first, in one row. The other rows are about constraints and full-text indexes, which a program
-    can violate on every node. A page that is merely unused harms nobody.
+    SQLite reports such faults in the first row. The other rows are ignored, because they are about constraints and
+    full-text indexes, which a program can violate on every node. So are pages that are merely unused.
     """
     try:
         rows = db.own("PRAGMA main.quick_check").fetchall()
@@ -35,7 +35,7 @@ def check_structure(db: Connection) -> None:
 
 
 def rebuild_computed_indexes(db: Connection) -> None:
-    """Another version of SQLite can compute other keys, and then it would not find those of the existing rows."""
+    """Rebuild the indexes with computed keys, since another SQLite may compute other keys and miss existing rows."""
     for (name,) in db.own(_COMPUTED_INDEXES).fetchall():
         try:
             db.own(f"REINDEX main.{quoted(name)}")

@@ -22,22 +22,22 @@ from .statements import OWN_PREFIX as OWN_PREFIX
 from .statements import OWN_TRANSACTIONS, checked_verb, hides_inserts, inserted_table, refused, split
 
 ROW_TRIGGERS = f"{OWN_PREFIX}_rows_"
-"""How the names of the triggers begin that hash written rows."""
+"""The prefix of the names of the triggers that hash written rows."""
 LOCK_WAIT_S = 5.0
 """How long a statement waits for a lock that another program holds."""
 CHECKED_CHARACTERS_MAX = 1 << 18
 """The total length of the statements that a connection remembers as checked."""
 
 NO_ROWID = 2**63 - 1
-"""No row may have it."""
+"""No row may have this rowid, so it can stand for "nothing was inserted"."""
 
 _HIDES_INSERTS = "hides inserts"
-"""It stands in for the verb of such a statement."""
+"""This replaces the verb of a statement for which ``hides_inserts`` is true."""
 ROW_VERBS = frozenset({_HIDES_INSERTS, "SELECT", "INSERT", "UPDATE", "DELETE", "REPLACE", "WITH", "VALUES"})
 Run = Callable[[sqlite3.Cursor, str, Any], object]
 _execute = sqlite3.Cursor.execute
 _new_cursor = sqlite3.Connection.cursor
-"""Only this method makes a connection forget its dead cursors. Calling their class would leak memory."""
+"""Cursors are made with this method, since only it lets a connection forget dead ones. Their class would leak."""
 
 
 class Savepoint(NamedTuple):
@@ -72,7 +72,7 @@ class Cursor(sqlite3.Cursor):
     connection: Connection
     sql: str
     own_rowid: bool
-    """Whether SQLite's last rowid was ``NO_ROWID`` before the statement."""
+    """Whether SQLite's last rowid was ``NO_ROWID`` before the statement, so that any other value is this one's."""
 
     def execute(self, sql: str, parameters: Any = (), /) -> Cursor:
         return self.connection.run(_execute, self, sql, parameters)
@@ -91,7 +91,7 @@ class Cursor(sqlite3.Cursor):
         return self
 
     def close(self) -> None:
-        if not self.connection.is_interrupted:  # Otherwise another thread may be closing it.
+        if not self.connection.is_interrupted:  # Another thread may be closing an interrupted one.
             super().close()
 
     fetchone = _fetching(sqlite3.Cursor.fetchone)
@@ -112,7 +112,7 @@ class Connection(sqlite3.Connection):
     """Raises NotSupportedError for what is not allowed, and DataError for values that a statement cannot take."""
 
     is_interrupted = False
-    """See ``interrupting.py``."""
+    """Whether the running query was interrupted, as ``interrupting.py`` describes."""
 
     def __init__(self, path: Path, mode: str, *, on_connect: OnConnect | None = None) -> None:
         super().__init__(
@@ -122,7 +122,7 @@ class Connection(sqlite3.Connection):
         self.is_lent = False
         self.failure: StorageError | None = None
         self.refusal: Exception | None = None
-        """Why a callback has failed the running statement. SQLite does not pass its message on."""
+        """Why a callback has failed the running statement. It is kept here because SQLite drops the message."""
         self.fault: Exception | None = None
         """Why the whole loan has failed, even if the application catches the error."""
         self.numbers = count()
@@ -134,7 +134,7 @@ class Connection(sqlite3.Connection):
         self.own = self._own_cursor.execute
         """Runs one of fencepost's statements. The caller must fetch all of its rows."""
         self._checked: dict[str, str] = {}
-        """The verb of each statement."""
+        """The verb of each statement that has been checked, so that it is not checked again."""
         self._checked_characters = 0
         self._cursors: set[weakref.ref[Cursor]] = set()
         super().set_authorizer(self._authorize)
@@ -160,14 +160,14 @@ class Connection(sqlite3.Connection):
         self._cursors.clear()
 
     def savepoint(self, name: str) -> Savepoint:
-        """For a library's transactions within one loan. A reader has nothing to undo."""
+        """Begin a library's transaction within one loan. A reader has nothing to undo, so this does nothing."""
         return Savepoint(name)
 
     def release(self, savepoint: Savepoint) -> None:
         pass
 
     def roll_back(self, savepoint: Savepoint) -> None:
-        """The savepoint stays open."""
+        """Undo what was done since the savepoint, and leave the savepoint open."""
 
     def dispose(self) -> None:
         self._own_cursor.close()  # SQLite keeps the files open and locked for as long as any statement exists.
@@ -208,14 +208,14 @@ class Connection(sqlite3.Connection):
                 self.fail(error, sql)
             raise
         finally:
-            if not has_ended:  # The cursor still holds its statement.
+            if not has_ended:  # The cursor still holds its statement, so ``take_back`` must close it.
                 self._cursors.add(weakref.ref(cursor, self._cursors.discard))
         if self.fault is not None:
             raise self.fault
         return cursor
 
     def each_of(self, parameters: Any) -> Any:
-        """What ``executemany`` iterates over."""
+        """What ``executemany`` iterates over. A subclass may wrap it."""
         return parameters
 
     def verb_of(self, sql: str) -> str:
@@ -233,7 +233,7 @@ class Connection(sqlite3.Connection):
         return checked_verb(sql)
 
     def _forget_rowid(self) -> bool:
-        """Returns whether SQLite's last rowid is now ``NO_ROWID``."""
+        """Try to set SQLite's last rowid to ``NO_ROWID``, and return whether it has that value now."""
         return False
 
     def _run_other(self, verb: str, sql: str, run: Callable[[], object]) -> None:
@@ -256,14 +256,14 @@ class Connection(sqlite3.Connection):
             return refused("writing in a query", "write in apply, through a proposal")
         failure = storage_failure(error, self.path)
         self.failure = suspected(self.path, error) if isinstance(failure, StateDamaged) else failure
-        return self.failure  # The query may catch it, and the node must know.
+        return self.failure  # It is stored, so the node learns of it even if the query catches it.
 
     def _is_caused_by_value(self, error: Exception, sql: str) -> bool:
         return False
 
     def compiles(self, sql: str) -> bool:
         try:
-            # The number avoids the cache, whose statement could be from an earlier schema.
+            # The number bypasses the statement cache, which could hold a statement from an earlier schema.
             _new_cursor(self).execute(f"EXPLAIN /* {next(self.numbers)} */ {sql}").close()
         except (sqlite3.Error, MemoryError) as error:
             if is_local(error):
@@ -282,7 +282,7 @@ class Connection(sqlite3.Connection):
         return sqlite3.SQLITE_OK
 
     def _objection(self, action: int, name: str, detail: str, database: str | None) -> Exception | None:
-        """SQLite asks this about each action of a statement, when it compiles the statement."""
+        """The error that refuses an action, if any. SQLite asks about each action as it compiles a statement."""
         if action == sqlite3.SQLITE_INSERT and database == "temp":
             return refused("a temporary table, view or trigger", "a restart would lose it")
         return None

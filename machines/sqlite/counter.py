@@ -29,7 +29,7 @@ _DELETE = f"DELETE FROM temp.{_CHILD}{INTERNAL}"
 
 
 class Counter:
-    """Use it within a transaction that enforces foreign keys."""
+    """Reads and moves the counter. Use it within a transaction that enforces foreign keys."""
 
     def __init__(self, db: Connection) -> None:
         self._db = db
@@ -62,7 +62,7 @@ class Counter:
         raise sqlite3.InternalError("the counter of deferred violations cannot be cleared")
 
     def _move(self, by: int) -> None:
-        """On its way down, the counter stops at zero."""
+        """Add ``by`` to the counter. On its way down, it stops at zero."""
         self._finds = by < 0
         self._db.own(_INSERT, (abs(by),))
         self._finds = by > 0

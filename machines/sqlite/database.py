@@ -35,9 +35,9 @@ READER_WAIT_S = 0.1
 TIDY_WAL_BYTES = 4 << 20
 """While the file shrinks, a WAL of this size is emptied, so that shrinking needs hardly any room."""
 TIDY_WAIT_S = 0.02
-"""How long that waits for older views to end. It is tried again later."""
+"""How long emptying that WAL waits for older views to end. If they outlast this, it is tried again later."""
 CHECKED_COPIES = 5
-"""One in so many copies makes the node check the structure of its file. A receiver cannot say why it asks again."""
+"""The file's structure is checked once in this many copies, since a receiver cannot report that one was damaged."""
 
 
 class Database:
@@ -88,7 +88,7 @@ class Database:
         return patiently(lambda: cls(path, **options))
 
     def _require_writable(self) -> None:
-        """If SQLite gets a descriptor only at its second try, it silently opens that file for reading only."""
+        """Fail now if SQLite has silently opened the file read-only, as it does after briefly lacking a descriptor."""
         own = self.writer.own
         own("PRAGMA busy_timeout = 0").fetchall()
         own("BEGIN")
@@ -102,7 +102,7 @@ class Database:
         own(f"PRAGMA busy_timeout = {LOCK_WAIT_S * 1000:.0f}").fetchall()
 
     def _last_checkpoint(self) -> None:
-        """SQLite would make it when the last connection closes, and the checksums would then be discarded."""
+        """Make the last checkpoint ourselves. SQLite's own, at the close, would invalidate the checksums."""
         with suppress(sqlite3.Error, StorageError, OSError):
             sqlite3.Connection.rollback(self.writer)
             try:
@@ -116,7 +116,7 @@ class Database:
                 self._idle.pop().dispose()
 
     def sync(self) -> None:
-        """A checkpoint would leave out what is newer than an open view. SQLite syncs what leaves the WAL."""
+        """Make all commits durable by syncing the WAL. A checkpoint would skip those newer than an open view."""
         if not (os.fstat(self._file).st_nlink and os.fstat(self._wal).st_nlink):
             raise damaged(self._path, "it or its -wal file was deleted while the node ran")
         fdatasync(self._wal)
@@ -145,7 +145,7 @@ class Database:
             try:
                 if is_new and self.writer.pragmas[LIKE]:
                     db.own(f"PRAGMA {LIKE} = ON")
-                # A statement with an unread row holds the state, with fewer calls than a transaction takes.
+                # An unread row pins the view's state, and takes fewer calls than a transaction would.
                 holder = db.own("SELECT 1 FROM sqlite_master LIMIT 1")
             except BaseException:
                 db.dispose()
@@ -163,13 +163,13 @@ class Database:
                 self._idle.append(db)
             if not self._view_ended.is_set():
                 self._view_ended.set()
-            if isinstance(failure, StorageCorrupt):  # The query may have caught it.
+            if isinstance(failure, StorageCorrupt):  # Check the file even if the query has caught the error.
                 self.inspector.suspect()
 
     # -- checkpoints --------------------------------------------------------------------------------
 
     def bound_wal(self) -> None:
-        """Call this after a commit. SQLite's automatic checkpoints never restart a WAL whose readers overlap."""
+        """Restart a large WAL after a commit. SQLite's automatic checkpoints never do so while readers overlap."""
         size = os.fstat(self._wal).st_size
         if size <= WAL_BYTES or self._copies:
             return
@@ -208,7 +208,7 @@ class Database:
             return False
         growth = self.space.sizes()[0] - os.fstat(self._file).st_size
         if growth > 0 and shutil.disk_usage(self._path).free < growth + TIDY_WAL_BYTES:
-            return False  # A checkpoint that fails stops the node, and this one can wait.
+            return False  # Put the checkpoint off, because it could fill the disk and so stop the node.
         self._is_untidy = bool(self._checkpoint("TRUNCATE", TIDY_WAIT_S)[0])
         return is_loose and not self._is_untidy
 
@@ -223,7 +223,7 @@ class Database:
         self.inspector.before_checkpoint()
         own(f"PRAGMA busy_timeout = {wait_s * 1000:.0f}").fetchall()
         try:
-            # The frames must stay until the checksums have been taken from them.
+            # Truncate only in a second step, because the checksums must first be taken from the frames.
             [result] = own(f"PRAGMA main.wal_checkpoint({'RESTART' if mode == 'TRUNCATE' else mode})").fetchall()
             self._sums.follow(*result[1:])
             if mode == "TRUNCATE" and not result[0]:
@@ -245,7 +245,7 @@ class Database:
         with self.view() as db:
             pages, page_bytes = db.execute("SELECT * FROM pragma_page_count, pragma_page_size").fetchone()
             with storage_errors("copying", self._path):
-                # The writer cannot make a checkpoint if it is in a batch.
+                # Use a second connection, because the writer cannot make a checkpoint while it is in a batch.
                 helper = Writer(self._path, "rw", on_connect=self._on_connect)
                 try:
                     is_held, frames, copied = self._checkpoint("PASSIVE", through=helper)

@@ -15,7 +15,7 @@ from .keys import ROWS_NAMED_MAX, Key, keys_of, matching
 from .tables import INTERNAL, KeyPart, quoted
 
 NOTED_COLUMNS_MAX = 8
-"""A key with more columns gets no triggers. Only SQLite's counter shows that it is violated."""
+"""A key with more columns than this gets no triggers, so only SQLite's counter shows its violations."""
 
 _DOUBTS = f"{OWN_PREFIX}_doubts"
 _VALUES = [f"v{number}" for number in range(NOTED_COLUMNS_MAX)]
@@ -73,7 +73,7 @@ class Deferred:
         self._db.own(_FORGET)
 
     def check(self) -> None:
-        """Raises IntegrityError. Otherwise nothing is left of this proposal that could fail a COMMIT."""
+        """Raise IntegrityError if a deferred key is violated. Otherwise leave nothing that could fail the COMMIT."""
         db = self._db
         if noted := db.own(_NOTED).fetchall():
             for (number,) in noted:

@@ -16,7 +16,7 @@ from .statements import OWN_PREFIX, refused
 from .tables import INTERNAL, quoted
 
 _MARKS = f"{OWN_PREFIX}_orphans_"
-"""These triggers do nothing. Each marks a table, follows its renaming, and goes with it or with a rollback."""
+"""Triggers with this prefix only mark a table. Unlike a list, they follow its renaming, its drop and a rollback."""
 _MARKED = (
     f"SELECT name, tbl_name FROM sqlite_temp_master WHERE name GLOB '{_MARKS}*' ORDER BY tbl_name, rowid{INTERNAL}"
 )
@@ -31,16 +31,16 @@ _ORPHANS = f"""SELECT "rowid", fkid FROM pragma_foreign_key_check(?, 'main')
 
 
 class Excused(NamedTuple):
-    """What a drop is not to blame for, in a table that it has spared. An imported file can have broken references."""
+    """The references in a spared table that are not blamed on the drop, since an imported file can have broken ones."""
 
     parents: set[str]
-    """The other tables that it refers to. The dropped one is not named, because its successor may be renamed."""
+    """The other tables that it refers to. Any parent that is not among them is checked, whatever its name is now."""
     orphans: set[tuple[int, int]]
     """The rowid and the key of each reference to the dropped table that was already broken."""
 
 
 def children_of_tables(db: Connection, *, with_itself: bool) -> dict[str, list[str]]:
-    """The tables that refer to each table, whose name is in lower case."""
+    """For the lower-case name of each table, the tables that refer to it."""
     children: dict[str, list[str]] = {}
     for parent, child in db.own(_PARENTS, (with_itself,)).fetchall():
         children.setdefault(parent.lower(), []).append(child)
@@ -68,7 +68,7 @@ def sparing(db: Connection, table: str, children: Sequence[str], marks: dict[str
         if db.in_transaction:
             db.own("PRAGMA defer_foreign_keys = OFF")  # This also forgets the violations.
             for name in shields:
-                db.own(f"DROP TRIGGER IF EXISTS temp.{name}")  # Those of the dropped table have gone with it.
+                db.own(f"DROP TRIGGER IF EXISTS temp.{name}")  # The dropped table's own are already gone.
 
 
 def _excused(db: Connection, child: str, table: str) -> Excused:

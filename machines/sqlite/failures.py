@@ -33,7 +33,7 @@ def is_local(error: BaseException) -> bool:
 
 
 def damaged(path: Path, what: object) -> StateDamaged:
-    remedy = "restore a backup with --hold, unless another voter has the state. "
+    remedy = "restore a backup, unless another voter has the state. "
     remedy += f"If you changed the file, delete {path}-sums"
     return StateDamaged(f"{path} is damaged: {what}", next_step=remedy)
 
@@ -50,7 +50,7 @@ def in_use(path: Path) -> StorageError:
 def storage_failure(error: BaseException, path: Path) -> StorageError:
     code = code_of(error)
     if shortage := shortage_behind(error):
-        # SQLite's error does not name a shortage, and the shortage may have ended when the caller looks for the cause.
+        # Keep the shortage as the cause, because SQLite's error does not name it, and it may soon be over.
         failure = out_of_descriptors(shortage, f"using {path}")
         failure.__cause__ = shortage
         return failure

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from ...base.errors import DirectoryLocked, StateMismatch, StorageCorrupt
 from ...base.fsync import fdatasync
+from ...base.private_files import FOLDER_MODE
 from ...storage.disk import Lock, RealDisk
 from ...storage.failures import format_unknown
 from ..hosts.disk.bookmarks import MOVE_AWAY
@@ -18,7 +19,7 @@ APPLICATION_ID = int.from_bytes(b"fpsm")
 FORMAT = 1
 """The layout of fencepost's own tables. It is the file's ``user_version``."""
 SYNC_EVERY_BYTES = 8 << 20
-"""One sync of a whole large file would hold up the syncs of the node's log."""
+"""A large file is synced in steps of this size, because one long sync would hold up those of the node's log."""
 
 _SIDE_FILES = ("-wal", "-shm", "-journal", "-sums")
 _DISK = RealDisk()
@@ -26,10 +27,10 @@ descriptor, read, sync_directory = _DISK.descriptor, _DISK.read, _DISK.sync_dire
 
 
 def lock(path: Path) -> Lock:
-    """The lock has a file of its own, because a restore replaces the database."""
+    """Lock the database through a separate file, because a restore replaces the database's own."""
     for directory in reversed(path.parents):
         if not directory.exists():
-            directory.mkdir(exist_ok=True)
+            directory.mkdir(FOLDER_MODE, exist_ok=True)
             sync_directory(directory.parent)
     try:
         return _DISK.lock(Path(f"{path}-lock"), f"{os.getpid()}\n")
@@ -45,7 +46,7 @@ def check_header(path: Path) -> None:
     if len(header) < 100 or not header.startswith(b"SQLite format 3\0"):
         if sums_of(path).exists() or mark_of(path).exists():
             raise damaged(path, "it is not an SQLite database")
-        # A copy must not replace it, because the path may be wrong.
+        # This is not ``StateDamaged``, because the path may be wrong, and a copy would overwrite a foreign file.
         raise StorageCorrupt(f"{path} is damaged: it is not an SQLite database", next_step=MOVE_AWAY)
     if int.from_bytes(header[68:72]) != APPLICATION_ID:
         raise StateMismatch(
@@ -101,8 +102,8 @@ def write(draft: Path, chunks: Iterable[bytes]) -> None:
 
 
 def replace(path: Path, draft: Path) -> None:
-    """SQLite would apply an old WAL to the new file, so the WAL must be durably gone before the rename."""
-    # Without its checksums, a damaged file could pass the next start. With the mark, they fit no other file.
+    """Replace the database by the draft. The old WAL goes first, or SQLite would apply it to the new file."""
+    # A damaged file keeps its checksums until it is replaced, or it could pass the next start after a crash.
     _delete(path, *(each for each in _SIDE_FILES if each != "-sums" or not mark_of(path).exists()))
     sync_directory(path.parent)
     draft.replace(path)
@@ -129,7 +130,7 @@ def mark_damaged(path: Path) -> None:
 
 
 def overwrite_or_delete(path: Path, data: bytes) -> None:
-    """For a file that has its own checksum, and without which the node can go on, for example on a full disk."""
+    """Overwrite a file, or delete it if that fails. It must have its own checksum, and be dispensable."""
     try:
         with open(descriptor(path, os.O_WRONLY | os.O_CREAT), "wb") as file:
             _DISK.set_owner(file.fileno(), path)

@@ -29,7 +29,7 @@ DATES = {
 """Which arguments of a function are times. Modifiers follow them."""
 REPLACED = frozenset({*" ".join(_REFUSED).split(), *CURRENT, *DATES})
 STRICT = f"{OWN_PREFIX}_strict_"
-"""With this before its name, a date function refuses ``'now'``."""
+"""The prefix of the variants of the date functions that refuse ``'now'``."""
 USED_TIME = f"{OWN_PREFIX}_used_time"
 _NOW = {"now", "subsec", "subsecond"}
 
@@ -39,7 +39,7 @@ class Functions:
         self.time_ns = 0
         """The entry's time."""
         self.used_time = False
-        """Whether ``'now'`` has stood for it."""
+        """Whether a date function has been given the entry's time in place of ``'now'``."""
         self.is_strict = False
         """Whether every date function refuses ``'now'``."""
         self._db = db
@@ -59,10 +59,10 @@ class Functions:
         self.follow_rules(has_now=True)
 
     def follow_rules(self, *, has_now: bool) -> None:
-        """No statement may be running. SQLite compiles them all again."""
+        """Switch the rules for ``'now'``. No statement may be running, because SQLite compiles them all again."""
         self._has_now = has_now
         for name, layout in CURRENT.items():
-            # SQLite calls a deterministic function of constants once each time that a statement runs.
+            # If it is marked as deterministic, SQLite calls it once for a statement, and not for each row.
             self._define(name, 0, partial(self._current, layout), deterministic=has_now)
 
     def close(self) -> None:
@@ -90,7 +90,7 @@ class Functions:
 
     def _at_entry(self, name: str, arguments: list[object], words: list[str]) -> tuple[object, ...]:
         self.used_time, times = True, DATES[name]
-        # SQLite counts milliseconds. The extra digit keeps those versions right that round down.
+        # SQLite counts milliseconds. The extra digit keeps versions that round down from losing one.
         now = f"{self._current('%Y-%m-%d %H:%M:%S')}.{self.time_ns // MILLISECOND % 1000:03}1"
         if len(arguments) == times.start:
             return (*arguments, now)
@@ -105,6 +105,6 @@ class Functions:
 
 
 def _word(argument: object) -> str:
-    """SQLite reads a blob as text, and text only up to a zero byte."""
+    """The argument as SQLite would read it: a blob counts as text, and text ends at a zero byte."""
     text = argument.decode("latin-1") if isinstance(argument, bytes) else str(argument)
     return text.partition("\0")[0].lower()

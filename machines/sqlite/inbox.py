@@ -68,7 +68,7 @@ class FileInbox:
     def holds(self, bookmark: bytes) -> bool:
         with suppress(FencepostError), storage_errors("reading", self._sealed):
             return self._sealed.exists() and self._bookmarks_in(self._sealed) == [bookmark]
-        return False  # The node asks for another copy.
+        return False  # An unreadable copy counts as none, so the node asks for another.
 
     def install(self) -> None:
         with self._lock:
@@ -86,7 +86,7 @@ class FileInbox:
                     files.discard(path)
 
     def discard_up_to(self, index: int) -> None:
-        # Checking a copy holds the lock for long, and batches must not wait for that.
+        # Skip this if the lock is taken. Checking a copy holds it for long, and batches must not wait.
         if self._lock.acquire(blocking=False):
             try:
                 if self._draft is None and self.sealed_index <= index:

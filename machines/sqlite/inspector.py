@@ -1,4 +1,4 @@
-"""Decides when an open database is verified, and how far (docs/reference/machines.md)."""
+"""Decides when an open database is verified, and how far (docs/contributing/machines.md)."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ CONFIRM_EVERY_S = 60.0
 
 @dataclass(slots=True)
 class Suspicions:
-    """This outlives the open database, because a statement that raises a suspicion can make the node open it again."""
+    """The state of suspected damage. It outlives the open database, which a suspicious statement can make us reopen."""
 
     checked_at: float = -math.inf
     unverified_bytes: int = 0
@@ -57,14 +57,14 @@ class Inspector:
         mark.unlink(missing_ok=True)
         hook = "" if self._on_connect is None else f" {build_of_function(self._on_connect)}"
         if sums.indexed_by != (indexed_by := sqlite3.sqlite_version + hook):
-            sums.delete()  # After a crash in between, the keys and the pages are those of neither.
+            sums.delete()  # A crash during the rebuild must make the next start do all of this again.
             rebuild_computed_indexes(writer)
             checkpoint("TRUNCATE")
             sums.store(indexed_by)
 
     def before_checkpoint(self) -> None:
         self._fit()
-        if not self._is_opening:  # A power loss can have torn the pages of the last checkpoint, which is now repeated.
+        if not self._is_opening:  # Not at the start, when a power loss may have torn the pages that are now rewritten.
             self._sums.verify_outgoing()
 
     def scrub(self, *, begins: bool) -> None:
@@ -74,7 +74,7 @@ class Inspector:
             try:
                 self._scrub_at = self._sums.scrub(self._scrub_at, SCRUB_BYTES)
             except StateDamaged:
-                self._sums.verify_outgoing()  # This accepts what another program has copied from the WAL.
+                self._sums.verify_outgoing()  # Accept another program's checkpoint, and try again.
                 self._scrub_at = self._sums.scrub(self._scrub_at, SCRUB_BYTES)
 
     def verify(self, ends: Callable[[], bool]) -> None:
@@ -95,7 +95,7 @@ class Inspector:
             self.check_structure()
 
     def follow_suspicion(self) -> bool:
-        """Returns whether there was anything to verify."""
+        """Verify the next part of a suspected file. Returns whether there was anything to verify."""
         if self._suspicions.unverified_bytes <= 0:
             return False
         self._suspicions.unverified_bytes -= SCRUB_BYTES
@@ -116,7 +116,7 @@ class Inspector:
 
     def _check_structure(self) -> None:
         with storage_errors("checking", self._path):
-            db = Connection(self._path, "ro", on_connect=self._on_connect)  # Others may have the pages in their caches.
+            db = Connection(self._path, "ro", on_connect=self._on_connect)  # A new one has no cached pages.
             try:
                 check_structure(db)
             finally:

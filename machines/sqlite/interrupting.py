@@ -18,7 +18,7 @@ class QueryInterrupted(BaseException):
 
 
 class _Interrupted(Connection):
-    """What a lent connection turns into. It is never lent again, so the interrupt cannot reach another query."""
+    """The class that an interrupted connection gets. It is never lent again, so no other query is interrupted."""
 
     is_interrupted = True
     is_disposed = False
@@ -42,7 +42,7 @@ def interrupt(db: Any) -> bool:
         sqlite3.Connection.interrupt(db)
         # No call can begin now, but closing the connection under one that is running would crash the process.
         if not any(_may_use(frame, db) for frame in sys._current_frames().values()):
-            db.failure = None  # By the time that the view ends, it could be taken for one of another file.
+            db.failure = None  # The file may be replaced before the view ends, and must not be blamed then.
             db.dispose()
     return bool(db.is_disposed)
 
@@ -54,6 +54,6 @@ def _may_use(frame: FrameType, db: Connection) -> bool:
             owner = frame.f_locals.get("self")
             if owner is db or (isinstance(owner, Cursor) and owner.connection is db):
                 return True
-        if (caller := frame.f_back) is None:  # A generator that has yielded meanwhile has lost its callers.
+        if (caller := frame.f_back) is None:  # A generator that has just yielded hides its callers, so assume use.
             return bool(frame.f_code.co_flags & inspect.CO_GENERATOR)
         frame = caller

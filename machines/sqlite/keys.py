@@ -44,7 +44,7 @@ class Key:
 
     @property
     def is_violated(self) -> str:
-        """As in SQLite's own search, the parent's column decides the affinity and the collation."""
+        """The condition that a row has no parent. As in SQLite, the parent decides the affinity and collation."""
         values = [f"c.{quoted(column)}" for column in self.columns]
         is_set = " AND ".join(f"{value} NOT NULL" for value in values)
         if not self.targets:
@@ -52,19 +52,19 @@ class Key:
         parent = f"main.{quoted(self.parent)} p"
         if self.is_indexed:
             return f"{is_set} AND NOT EXISTS (SELECT 1 FROM {parent} WHERE {matching('p', self.targets, values)})"
-        # In this form, SQLite reads the parent only once.
+        # Without an index, IN makes SQLite read the parent table once, and not once for each row.
         targets = ", ".join(f"p.{quoted(part.column)}" for part in self.targets)
         return f"{is_set} AND CASE WHEN (+{', +'.join(values)}) IN (SELECT {targets} FROM {parent}) THEN 0 ELSE 1 END"
 
     @property
     def row(self) -> str:
-        """The words for a row in an error. They are a blob, because Python refuses text that is not UTF-8."""
+        """The SQL that describes a row in an error. It gives a blob, since Python refuses text that is not UTF-8."""
         names = dict.fromkeys((*(part.column for part in self.identity), *self.columns))
         values = (f"{_label(name)} || substr(quote(c.{quoted(name)}), 1, 50)" for name in names)
         return "CAST(" + " || ', ' || ".join(values) + " AS BLOB)"
 
     def violation(self, rows: Sequence[bytes], how_many: str = "rows") -> sqlite3.IntegrityError:
-        """The message begins like that of SQLite."""
+        """The error for these rows. Its message begins like SQLite's own."""
         named = ", ".join(f"({row.decode(errors='replace')})" for row in rows[:ROWS_NAMED_MAX])
         return sqlite3.IntegrityError(f"FOREIGN KEY constraint failed: {self}; {how_many} without a parent: {named}")
 
@@ -106,7 +106,7 @@ def _targets(db: Connection, parent: str, named: Sequence[str | None]) -> tuple[
 
 
 def folded(name: str | None) -> str:
-    """SQLite ignores the case of a name only within ASCII."""
+    """The name in lower case as SQLite compares it, which folds only ASCII letters."""
     return (name or "").encode().lower().decode()
 
 

@@ -43,7 +43,7 @@ OWN_TABLES = (
     "CREATE TABLE _fencepost_bookmarks (log_index INTEGER PRIMARY KEY, bookmark BLOB NOT NULL)",
     "CREATE TABLE _fencepost_versions (version INTEGER PRIMARY KEY, fingerprint BLOB NOT NULL)",
 )
-# SQLite does not authorize a cached statement again, so these have a text that the application will not use.
+# The suffix keeps the application from reusing these statements, which SQLite would not authorize again once cached.
 _ADD_BOOKMARK = "INSERT OR REPLACE INTO _fencepost_bookmarks VALUES (?, ?) -- internal"
 _DELETE_BOOKMARKS = "DELETE FROM _fencepost_bookmarks WHERE log_index < ? -- internal"
 _ADD_VERSION = "INSERT INTO _fencepost_versions VALUES (?, ?) -- internal"
@@ -148,7 +148,7 @@ class SqliteMachine(DiskStateMachine[C, R], Engine):
             self._lock(stack)
             bookmarks = self._inspect(path) if path.exists() and path.stat().st_size else []
             with files.draft_of(path) as draft:
-                if not bookmarks:  # Until the first command, the schema may still be edited.
+                if not bookmarks:  # Start afresh until the first command, so the schema can be edited.
                     self._create(draft)
                     files.replace(path, draft)
             self._open_database()
@@ -230,7 +230,7 @@ class SqliteMachine(DiskStateMachine[C, R], Engine):
         try:
             return db.lend(context, self._annotated_apply, (db, context, command))
         except REJECTING as error:
-            # The frames in its traceback refer to it. Many such cycles would make the garbage collector pause the loop.
+            # Drop the traceback, whose frames refer to the error. Many such cycles would cause long collections.
             raise ProposalRejected(str(error)) from error.with_traceback(None)
         except StateDamaged as error:
             raise self._unless_damaged() from error
@@ -368,7 +368,7 @@ class SqliteMachine(DiskStateMachine[C, R], Engine):
             self._replace(draft)
 
     def _inbox_for_copies(self) -> FileInbox | None:
-        """A subclass with its own ``restore`` may have changed the chunks, and must get them."""
+        """None if a subclass overrides ``restore``. It may need the chunks, which an inbox would bypass."""
         if getattr(self.restore, "__func__", None) is not SqliteMachine.restore:
             return None
         return FileInbox(self._path, prepare=self._prepare, bookmarks_in=self._inspect, replace=self._replace)
@@ -386,7 +386,7 @@ class SqliteMachine(DiskStateMachine[C, R], Engine):
             raise CopyDamaged(f"the copy for {self} is damaged: {what}", next_step="restore another backup") from error
 
     def _replace(self, draft: Path) -> None:
-        """Go on with a draft that is complete by itself. No view or copy may be open."""
+        """Replace the database by a draft that needs no WAL, and open it. No view or copy may be open."""
         with storage_errors("replacing", self._path):
             if not self._is_open:
                 self._opened.close()
@@ -476,7 +476,7 @@ def _check_function(name: str, function: Callable[..., object], *parameters: str
 
 
 def _check_script(name: str, script: str, *, migrates: bool) -> None:
-    """Find at the start what can be found without the state."""
+    """Refuse a script at the start if it has a fault that shows without a database."""
     try:
         for statement in split(script):
             checked_verb(statement, migrates=migrates)

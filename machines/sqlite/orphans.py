@@ -20,7 +20,7 @@ _Orphans = Counter[tuple[bytes, ...]]
 
 
 def refuse_new(db: Connection, touched: Collection[str], before: Before) -> None:
-    """Raises IntegrityError. Only the keys of ``touched`` tables can have changed, and those that are new."""
+    """Raise IntegrityError for new orphans. Only new keys, and those of ``touched`` tables, are checked."""
     keys = {_name_of(key): key for key in keys_of(db)}
     if not keys:
         return
@@ -35,7 +35,7 @@ def refuse_new(db: Connection, touched: Collection[str], before: Before) -> None
             if name in old_keys:
                 _refuse_beyond(db, key, _count(old, [old_keys[name]]))
                 continue
-            # The migration has added or renamed this key. It may have the orphans of any key that has disappeared.
+            # This key is new or renamed, so the old orphans of every key that has disappeared are excused.
             if moved is None:
                 moved = _count(old, [old_keys[each] for each in old_keys if each not in keys])
             _refuse_beyond(db, key, moved)

@@ -21,7 +21,7 @@ DEFAULTS: Pragmas = {
     "ignore_check_constraints": False,
 }
 LIKE = "case_sensitive_like"
-"""Setting this pragma replaces SQLite's like() for good. It is also the only pragma here that affects queries."""
+"""This pragma is special: setting it replaces SQLite's like() for good, and only it affects queries."""
 
 _WORDS = {**dict.fromkeys(("on", "true", "yes", "1"), True), **dict.fromkeys(("off", "false", "no", "0"), False)}
 _TABLE = f"{OWN_PREFIX}_pragmas"

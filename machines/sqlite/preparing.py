@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 OnConnect = Callable[[sqlite3.Connection], object]
 
 _COMPARING = {"abs", "count", "glob", "group_concat", "hex", "instr", "length", "printf", "substr", "sum", "typeof"}
-"""The functions with which replicas are compared."""
+"""Replicas are compared with these functions, so the application may not replace them."""
 _LOADS_EXTENSIONS = hasattr(sqlite3.Connection, "enable_load_extension")
 
 
@@ -35,7 +35,7 @@ def _floor(number: float | None) -> float | None:
 
 @cache
 def _lacking() -> dict[str, tuple[int, Callable[..., Any]]]:
-    """SQLAlchemy counts on these. If its first session added them, a restart would take them away."""
+    """The functions that SQLAlchemy needs and SQLite lacks. If a session added them, a restart would lose them."""
     lacking: dict[str, tuple[int, Callable[..., Any]]] = {}
     with closing(sqlite3.connect(":memory:")) as plain:
         for name, count, function in (("regexp", 2, _regexp), ("floor", 1, _floor)):
@@ -47,7 +47,7 @@ def _lacking() -> dict[str, tuple[int, Callable[..., Any]]]:
 
 
 def prepare(db: Connection, on_connect: OnConnect | None) -> Collection[str]:
-    """Returns the functions that release 0.6.0 would lack; it has no hook. Raises :class:`ConfigurationError`."""
+    """Add the functions, and return those that the rules before version 2 hide. Raises :class:`ConfigurationError`."""
     preparation = Preparation(db)
     for name, (count, function) in _lacking().items():
         preparation.create_function(name, count, function)
@@ -75,7 +75,7 @@ class Preparation:
         object.__setattr__(self, "_db", None)
 
     def create_function(self, name: str, narg: int, func: Callable[..., Any], *, deterministic: bool = True) -> None:
-        """Every function has to be deterministic. Without the flag, SQLite would call an index that uses it damaged."""
+        """Always mark the function as deterministic, or SQLite would call an index that uses it damaged."""
         db = self._defining(name)
         sqlite3.Connection.create_function(db, name, narg, _reporting(db, name, func), deterministic=True)
 
@@ -131,12 +131,12 @@ class Preparation:
 
 
 def _reporting(db: Connection, name: str, function: Callable[..., Any]) -> Callable[..., Any]:
-    """Python would only say that some function has raised."""
+    """Wrap a function so that its error is kept. ``sqlite3`` would only say that some function has raised."""
 
     def call(*arguments: object) -> Any:
         try:
             return function(*arguments)
-        except MemoryError:  # This one is the node's own trouble.
+        except MemoryError:  # This is the node's own trouble, so it must not reject the proposal.
             raise
         except Exception as error:
             db.refusal = db.refusal or _failure(f"{name}()", error)

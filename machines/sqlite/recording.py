@@ -90,7 +90,7 @@ class Recording:
             self._running = None
             raise
         except BaseException:
-            # The application may catch the error, and a statement that fails can keep a part of its rows.
+            # Record it too, because the application may catch the error, and some of its rows may stay.
             self._add(fails=True)
             raise
         finally:
@@ -110,7 +110,7 @@ class Recording:
             return
         self._running, (sql, values) = None, running
         self._has_hash &= not self._db.written.is_behind
-        # SQLite cannot bind such values either, so the statement has changed nothing.
+        # SQLite could not bind such values either, so the statement has changed nothing and is left out.
         if fails and not _can_be_stored(sql, values):
             return
         self._statements.append((sql, encoded := msgspec.Raw(_encode(values)), fails))

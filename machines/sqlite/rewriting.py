@@ -28,7 +28,7 @@ _REWRITTEN_AT = "SELECT fingerprint FROM _fencepost_versions WHERE version = 0 -
 
 
 def rewritten_at(db: Connection) -> int:
-    """The index of the last request that this file has met, or 0. A copy of the file carries it along."""
+    """The index of the last shrink request that this file has fulfilled, or 0. A copy of the file inherits it."""
     return max((int.from_bytes(row[0]) for row in db.own(_REWRITTEN_AT).fetchall()), default=0)
 
 
@@ -41,7 +41,7 @@ def rewrite(live: Database, draft: Path, index: int, on_connect: OnConnect | Non
         needed, free = live.space.sizes()[1] + SPARE_BYTES, shutil.disk_usage(draft.parent).free
         if free < needed:
             raise StorageFull(f"it needs {needed >> 20:,} MiB in {draft.parent}, and {free >> 20:,} MiB are free")
-        with live.copy() as chunks:  # This verifies each page. The draft would give damage new checksums.
+        with live.copy() as chunks:  # Verify each page first, or the draft would give damage valid checksums.
             if any(ends() for _ in chunks):
                 raise StorageError("the node is closing")
         _vacuum(live.writer, draft, ends)
@@ -58,7 +58,7 @@ def rewrite(live: Database, draft: Path, index: int, on_connect: OnConnect | Non
 
 
 def _vacuum(db: Connection, draft: Path, ends: Callable[[], bool]) -> None:
-    """Unlike a plain VACUUM, this form keeps the rowids of tables that have no INTEGER PRIMARY KEY."""
+    """Copy with VACUUM INTO, which unlike a plain VACUUM keeps the rowids of tables without INTEGER PRIMARY KEY."""
     files.write(draft, ())
     file, synced = files.descriptor(draft, os.O_RDWR), 0
     objection: StorageError | None = None
@@ -71,7 +71,7 @@ def _vacuum(db: Connection, draft: Path, ends: Callable[[], bool]) -> None:
                 synced = size
             if shutil.disk_usage(draft.parent).free < SPARE_BYTES // 2:
                 objection = StorageFull(f"{draft.parent} was about to fill up")
-        except OSError as error:  # SQLite would not pass it on.
+        except OSError as error:  # SQLite would swallow the error, so keep it.
             objection = StorageError(f"writing {draft} failed: {error}")
         return objection is not None or ends()
 
@@ -90,7 +90,7 @@ def _vacuum(db: Connection, draft: Path, ends: Callable[[], bool]) -> None:
 
 
 def _restore_catalogue(db: Connection, catalogue: list[tuple[int, str, str, str, str]]) -> None:
-    """A command can read the catalogue, and must find it as on a node that has not rewritten its file.
+    """Put the catalogue back as it was, because a command can read it and must see the same on every node.
 
     VACUUM sorts it by kind, and leaves out the table of sequences once no table uses it.
     """

@@ -24,15 +24,15 @@ from .tables import INTERNAL, NOT_OURS, OWNER, Table, describe, quoted
 
 SLICE_ROWS = 2000
 SLICE_VALUES = 4000
-"""A table with more columns has fewer rows in a slice, which then also takes a few milliseconds."""
+"""The most values in a slice. A wide table gets fewer rows, so that its slices are as quick as others."""
 SLICE_BYTES = 1 << 20
-"""The text and blobs of a slice. A larger row is a slice by itself, and is read in pieces of this size."""
+"""The most text and blobs in a slice. A larger row is a slice by itself, and is read in pieces of this size."""
 KEY_BYTES_MAX = 2048
-"""A cursor does not hold a longer key. It counts the rows since the last one that was short enough."""
+"""The longest key in a cursor. After a longer one, the cursor counts rows from the last key that did fit."""
 
 Cursor = tuple[str, bytes]
 _FIRST = b"\0"
-"""The start of a table. It is not empty, because a table's name can be."""
+"""The cursor for the start of a table. An empty one would mean the schema if the table's name is empty too."""
 _BITS = f"{OWN_PREFIX}_bits"
 _TABLES = f"""SELECT name, sql, {OWNER} AS owner FROM sqlite_master t
     WHERE type = 'table' AND rootpage AND {NOT_OURS} AND (name NOT GLOB 'sqlite_*' OR name = 'sqlite_sequence')
@@ -52,17 +52,17 @@ _SCHEMA = f"""WITH objects AS (SELECT type, name, tbl_name, rootpage FROM sqlite
             FROM tables t, pragma_index_list(t.name) i, pragma_index_info(i.name) c
         UNION ALL SELECT printf('version %d %s', version, hex(fingerprint)) FROM {OWN_PREFIX}_versions
             WHERE version > 0){INTERNAL}"""
-"""It leaves out SQL text and declared types, which SQLite writes itself for some statements."""
+"""Describes the schema without its SQL text and declared types, which SQLite rewrites for some statements."""
 _FITTING = f"""SELECT n - 1 FROM (SELECT count(*) OVER w AS n, sum(size) OVER w AS total FROM ({{}})
     WINDOW w AS (ROWS UNBOUNDED PRECEDING)) WHERE total > {SLICE_BYTES} LIMIT 1"""
 
 
 @dataclass(frozen=True, slots=True)
 class _Position:
-    """The rows whose key begins with all of ``key`` but its last value, and goes on after that, less ``skip`` rows."""
+    """A place in a table. Its rows match ``key`` up to the last value, exceed that one, and omit the first ``skip``."""
 
     key: tuple[tuple[bool, Any], ...] = ()
-    """Each value follows whether it is text, which is held as bytes."""
+    """Pairs of whether a value is text, and the value. Text is held as bytes."""
     skip: int = 0
 
 
@@ -121,7 +121,7 @@ class _Rows:
         self._rows_max = min(SLICE_ROWS, SLICE_VALUES // len(values))
 
     def last_rowid(self) -> int | None:
-        """None unless the table is read by its rowids, and has any."""
+        """The highest rowid, or None if the table is empty or is not read by its rowids."""
         if self._table.index or not self._key:
             return None
         last: int | None = self._db.own(f"SELECT max({self._key[0][0]}) FROM {self._source}{INTERNAL}").fetchall()[0][0]
@@ -131,7 +131,7 @@ class _Rows:
         return msgpack.encode((self._shape, position.key, position.skip))
 
     def position(self, cursor: bytes) -> _Position | None:
-        """None if the table has been made again with another key."""
+        """Decode a cursor. Returns None if the table has since been created anew with another key."""
         if cursor in (_FIRST, b""):
             return _Position()
         shape, key, skip = msgpack.decode(cursor)
@@ -155,7 +155,7 @@ class _Rows:
                 return count, crc, position
 
     def _select(self, what: str, position: _Position, limit: int, around: str = "{}") -> list[Any]:
-        # One comparison of all columns could not use a key whose columns have different directions.
+        # Compare column by column, since a row value could not use a key whose columns have different directions.
         terms = ["1"]
         for number, ((column, part), (is_text, _)) in enumerate(zip(self._key, position.key, strict=False), 1):
             operator = "=" if number < len(position.key) else "<" if part.descends else ">"
@@ -194,7 +194,7 @@ class _Rows:
 
     @contextmanager
     def _refusing_large_values(self) -> Iterator[None]:
-        """SQLite would load a text to measure it. Without rowids, it loads whole rows even to find one."""
+        """Make SQLite refuse huge values, which it would load to measure. Tables without rowids load them anyway."""
         limit = -1 if self._table.index else 2 * SLICE_BYTES
         usual = sqlite3.Connection.setlimit(self._db, sqlite3.SQLITE_LIMIT_LENGTH, limit)
         try:
@@ -225,7 +225,7 @@ class _Rows:
                 yield piece
 
     def _open(self, column: str, position: _Position) -> sqlite3.Blob | None:
-        """SQLite reads a value in pieces only from an ordinary table with rowids, and without generated columns."""
+        """Open a value for reading in pieces. None unless the table has rowids and no generated columns."""
         if self._table.index or self._table.computes or not self._key:
             return None
         [(rowid,)] = self._select(self._key[0][0], position, 1)
@@ -244,7 +244,7 @@ class _Rows:
             start = f"substr(CAST({column} AS BLOB), 1, {KEY_BYTES_MAX})"
             what = f"typeof({column}), CASE WHEN typeof({column}) IN ('text', 'blob') THEN {start} ELSE {column} END"
             [(kind, value)] = self._select(what, last, 1)
-            key.append((kind == "text", b"" if value is None else value))  # A part of an empty blob is NULL.
+            key.append((kind == "text", b"" if value is None else value))  # substr() of an empty blob is NULL.
         return _Position(tuple(key)) if key and len(msgpack.encode(key)) <= KEY_BYTES_MAX else counted
 
 
@@ -253,7 +253,7 @@ def _hash(values: Sequence[object]) -> int:
 
 
 def _joined(terms: Sequence[str], operator: str) -> str:
-    """SQLite limits the depth of an expression, so this one is a balanced tree."""
+    """Join the terms as a balanced tree, because SQLite limits the depth of an expression."""
     if len(terms) == 1:
         return terms[0]
     half = len(terms) // 2

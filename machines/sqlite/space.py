@@ -19,12 +19,12 @@ FREE_BYTES_MIN = 4 << 20
 FREE_SHARE_MIN = 0.1
 """A file begins to shrink once its free pages exceed both of these. New rows soon fill a smaller amount."""
 STEP_BYTES = 1 << 20
-"""How much one step gives back. Commands wait for it."""
+"""How much one step gives back. It is small, because commands wait for the step."""
 
 _INCREMENTAL = 2
 _PAGES = "SELECT * FROM pragma_page_size, pragma_page_count, pragma_freelist_count, pragma_auto_vacuum -- internal"
 _TREE_HEADER_BYTES = {2: 12, 5: 12, 10: 8, 13: 8}
-"""By the first byte of a page of a table or an index."""
+"""The size of the header of a table's or an index's page, by the page's first byte."""
 _CELLS = struct.Struct(">3xHH")
 _LOCK_BYTE = 1 << 30
 
@@ -70,7 +70,7 @@ def blanked(chunks: Iterable[bytes]) -> Iterator[bytes]:
     for chunk in chunks:
         header = header or chunk[:100]
         size = int.from_bytes(header[16:18]) if header[16:18] != b"\0\1" else 1 << 16
-        # Other pages begin with the number of a page. Only in a very large file can that look like a kind of page.
+        # Other pages begin with a page number. In a huge file that can look like a kind, so skip such kinds.
         kinds = {kind: length for kind, length in _TREE_HEADER_BYTES.items() if kind > header[28]}
         map_every = (size - header[20]) // 5 + 1 if any(header[52:56]) else 0
         data = bytearray(chunk)
@@ -85,6 +85,6 @@ def blanked(chunks: Iterable[bytes]) -> Iterator[bytes]:
 
 
 def _is_pointer_map(number: int, every: int, page_bytes: int) -> bool:
-    """A map that would fall on the page with the lock byte takes the next one."""
+    """Whether this page is a pointer map. A map that would fall on the lock byte's page takes the next one."""
     follows_lock = number == _LOCK_BYTE // page_bytes + 2
     return (number - 2) % every == 0 or (follows_lock and (number - 3) % every == 0)

@@ -46,17 +46,17 @@ def refused(what: str, why: str) -> sqlite3.NotSupportedError:
 
 
 def written_tokens(sql: str) -> list[str]:
-    """Without comments and semicolons."""
+    """The tokens as they are written, without comments and semicolons."""
     return [token for token in _TOKEN.findall(sql) if token not in ("", ";")]
 
 
 def _tokens(sql: str) -> list[str]:
-    """Words are in upper case, unless they are quoted."""
+    """The tokens, with words in upper case unless they are quoted."""
     return [token if token[0] in "'\"`[" else token.upper() for token in written_tokens(sql)]
 
 
 def located_tokens(sql: str) -> list[re.Match[str]]:
-    """The same tokens, as they are written."""
+    """The same tokens as ``written_tokens`` gives, with their positions."""
     return [match for match in _TOKEN.finditer(sql) if match[1] not in (None, ";")]
 
 
@@ -72,7 +72,7 @@ def checked_verb(statement: str, *, defers: bool = True, migrates: bool = False)
     tokens = _tokens(statement)
     if migrates and ((name := pragma_of(statement)) in MIGRATION_PRAGMAS or name.startswith(STATING)):
         return "PRAGMA"
-    # Some pragmas take effect when they are compiled, so also under EXPLAIN.
+    # Look past EXPLAIN, because some pragmas take effect as soon as they are compiled.
     verb = next((token for token in tokens if token not in ("EXPLAIN", "QUERY", "PLAN")), "")
     if verb in _REFUSED_VERBS:
         raise refused(verb, _REFUSED_VERBS[verb])
@@ -107,7 +107,7 @@ def has_word(statement: str, word: str) -> bool:
 
 
 def check_syntax(statement: str) -> None:
-    """Raises OperationalError. It misses an error that SQLite would reach only after looking a table up."""
+    """Raise OperationalError for bad syntax, unless SQLite would reach the error only after looking up a table."""
     with closing(sqlite3.connect(":memory:")) as empty:
         empty.set_authorizer(lambda action, *_: sqlite3.SQLITE_IGNORE)  # Nothing is executed.
         try:
@@ -133,7 +133,7 @@ def fingerprint(script: str) -> bytes:
 
 
 def hides_inserts(statement: str) -> bool:
-    """Whether it may insert rows, although a cursor's ``rowcount`` does not tell that."""
+    """Whether the statement may insert rows without the cursor's ``rowcount`` showing that it has."""
     words = _words(_tokens(statement))
     if words.startswith((" INSERT ", " REPLACE ")):
         return " DO UPDATE " in words or " RETURNING " in words

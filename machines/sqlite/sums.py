@@ -42,7 +42,7 @@ _GAP_PAGES = 16
 """Pages that lie this close are read together."""
 _NEWEST_BOOKMARK = """SELECT CAST(log_index || substr(bookmark, 1, 100) AS BLOB) FROM _fencepost_bookmarks
     ORDER BY log_index DESC LIMIT 1"""
-"""A bookmark begins with its node. The rest is left out, because damage to the label goes unnoticed."""
+"""Reads the newest bookmark's start, which names its node. Damage in the label goes unnoticed, so it is short."""
 
 
 class _Stored(msgspec.Struct, array_like=True):
@@ -64,9 +64,9 @@ class PageSums:
         """The salt of the WAL, and how many of its frames have been read."""
         self._label = self._read_label()
         self.indexed_by: str | None = None
-        """What has computed the keys of the indexes. None, and nothing is stored, until the file has been checked."""
+        """The SQLite and hook that built the indexes. It is None until the file is checked, and nothing is stored."""
         self.are_foreign = False
-        """Whether checksums were stored, and are for another state of the file."""
+        """Whether the stored checksums were for another state of the file, and so were not loaded."""
         self._load()
 
     # -- following the main file --------------------------------------------------------------------
@@ -79,7 +79,7 @@ class PageSums:
         return label == self._label
 
     def follow(self, frames: int, copied: int) -> None:
-        """A checkpoint has copied some of the WAL's frames, which must still be in place."""
+        """Update the checksums after a checkpoint. The WAL must still hold the frames that it has copied."""
         for page, crc, _ in self._new_frames(frames):
             self._in_wal[page] = crc
             if page < len(self._sums):
@@ -95,7 +95,7 @@ class PageSums:
                 if page < len(self._sums):
                     self._sums[page] = crc
             self._in_wal = {}
-        # Until the checkpoint is complete, the WAL tells the next process which of the stored checksums are outdated.
+        # A partial checkpoint is stored only if the label has changed. The next process finds the rest in the WAL.
         if not self._in_wal or label != self._label:
             self.store()
 
@@ -126,9 +126,9 @@ class PageSums:
         self._sums.frombytes(bytes(self._sums.itemsize * (pages - len(self._sums))))
 
     def _read_label(self) -> int:
-        """Each batch adds a bookmark, and a change of the schema or of the size changes the header."""
+        """Hash the header and the newest bookmark. Any batch, and any change of schema or size, alters one."""
         label: int = crc32c(os.pread(self._file, *_CHANGING_HEADER))
-        # An immutable file is read without its WAL. In the middle of a checkpoint, it may not be readable like that.
+        # Open it as immutable to bypass the WAL. That can fail in the middle of a checkpoint, so errors are ignored.
         db = patiently(partial(sqlite3.connect, f"{self._path.as_uri()}?immutable=1", uri=True))
         with suppress(sqlite3.Error, UnicodeError), closing(db):
             for (bookmark,) in db.execute(_NEWEST_BOOKMARK):
@@ -198,14 +198,14 @@ class PageSums:
                     self.indexed_by = stored.indexed_by
 
     def delete(self) -> None:
-        """Store nothing until the file has been checked again."""
+        """Delete the stored checksums, and store none until the file has been checked again."""
         if self.indexed_by is not None:
             self.indexed_by = None
             files.sums_of(self._path).unlink(missing_ok=True)
             files.sync_directory(self._path.parent)
 
     def store(self, indexed_by: str | None = None) -> None:
-        """This is durable before the WAL is used again, because not every change of a page changes the label."""
+        """Store the checksums durably. Do so before the WAL is reused, since the label misses some changes."""
         if indexed_by is not None:
             self.indexed_by = indexed_by
         if self.indexed_by is not None:

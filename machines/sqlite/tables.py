@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from .connection import OWN_PREFIX, Connection
 
-# SQLite does not authorize a cached statement again, so ours have a text that the application will not use.
+# This suffix keeps the application from reusing our cached statements, which SQLite would not authorize again.
 INTERNAL = " -- internal"
 _FTS5 = "'_content', '_docsize', '_data', '_idx', '_config'"
 _FTS4 = "'_content', '_docsize', '_segments', '_segdir', '_stat'"
@@ -19,7 +19,7 @@ _IS_SHADOW = f"""CASE
     WHEN v.head GLOB '*fts[34]' THEN {_SUFFIX} IN ({_FTS4})
     WHEN v.head GLOB '*rtree' OR v.head GLOB '*rtree_i32' THEN {_SUFFIX} IN ({_RTREE})
     ELSE {_SUFFIX} IN ({_FTS5}, {_FTS4}, {_RTREE}) END"""
-"""A name that only another module would use is the application's own."""
+"""Whether ``t`` stores the virtual table ``v``. A suffix that only another module uses does not count."""
 OWNER = f"""(SELECT v.name
     FROM (SELECT name, {_HEAD} AS head FROM sqlite_master WHERE type = 'table' AND NOT rootpage LIMIT -1) v
     WHERE substr(t.name, 1, length(v.name)) = v.name AND {_IS_SHADOW})"""
@@ -41,7 +41,7 @@ class KeyPart:
 class Table:
     name: str
     columns: tuple[str, ...]
-    """Those that are stored."""
+    """The stored columns, which leaves out the virtual ones."""
     key: tuple[KeyPart, ...]
     """The order in which the rows are stored. It is empty if columns have taken every name of the rowid."""
     index: str | None = None

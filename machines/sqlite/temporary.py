@@ -32,7 +32,7 @@ class _Directory:
         """The directory that is set for the process, as of the last call; empty for SQLite's own choice."""
 
     def claim(self, holder: object, folder: Path, size_bytes: int = 0) -> None:
-        """Call this again as the database in ``folder`` grows. A directory that is chosen stays until ``release``."""
+        """Choose a directory for the database in ``folder``. Repeat as it grows; a choice stays until ``release``."""
         with self._lock:
             if holder not in self._wishes and (wish := _wish(folder, size_bytes)):
                 self._wishes[holder] = wish
@@ -65,7 +65,7 @@ def _wish(folder: Path, size_bytes: int) -> str:
         return os.path.abspath(named)
     if not (usual := _usual()) or _lacks_room(usual, folder, size_bytes):
         return str(folder)
-    # SQLite has read TMPDIR when it was loaded, and the variable may have been set since.
+    # If only TMPDIR is writable, name it, because it may have been set after SQLite read it.
     return "" if any(map(_is_writable, _USUAL)) else os.path.abspath(usual)
 
 

@@ -47,7 +47,7 @@ def guard(db: Connection) -> None:
 
 
 def unguard(db: Connection, but: Collection[str] = ()) -> list[str]:
-    """Returns the names that the triggers had."""
+    """Drop the triggers except those in ``but``, and return the names of all that existed."""
     names = [name for (name,) in db.own(_EXISTING).fetchall()]
     for name in names:
         if name not in but:
@@ -56,7 +56,7 @@ def unguard(db: Connection, but: Collection[str] = ()) -> list[str]:
 
 
 def check_definition(statement: str) -> None:
-    """SQLite takes our CURRENT_TIMESTAMP for a constant, so that it calls it only once. It would also index it."""
+    """Refuse CURRENT_TIMESTAMP in an index or generated column. SQLite would allow ours, which looks constant."""
     tokens = located_tokens(statement)
     stored = [tokens] if _is_index(tokens) else [body for word, body in _clauses(tokens) if word == "AS"]
     for body in stored:
@@ -100,7 +100,7 @@ def _strict(tokens: Tokens, *, drops_order: bool = False) -> str:
 
 
 def _ends_operand(token: str) -> bool:
-    """A column can be called ``desc`` too."""
+    """Whether the token ends an operand. Only then is a following ``desc`` an order, and not a column's name."""
     return token[-1].isalnum() or token[-1] in "_)'\"`]"
 
 

@@ -24,15 +24,15 @@ from .written import Written
 T = TypeVar("T")
 
 REJECTING = (sqlite3.IntegrityError, sqlite3.DataError, sqlite3.NotSupportedError)
-"""The errors that are the answer to a command."""
+"""These errors reject a proposal. They are its answer, and not a failure of the program."""
 VARIABLES_MAX = 32766
-"""SQLite's default limit for the parameters of a statement. Some builds have a higher one."""
+"""SQLite's default limit for parameters. It is set explicitly, so that builds with a higher one agree."""
 _SETTINGS = (
     "synchronous = NORMAL",  # In WAL mode, a power loss can then lose the last commits, but never a part of one.
     "checkpoint_fullfsync = ON",
     "wal_autocheckpoint = 0",
     "cache_size = -16384",
-    # The defaults of these depend on the build.
+    # These are set because their defaults depend on the build.
     "trusted_schema = ON",
     "secure_delete = ON",
 )
@@ -56,7 +56,7 @@ _NEEDS_LEVEL = (
     "fencepost machine dismiss"
 )
 _HIGH_ROWID = NO_ROWID - 2**32
-"""From here, one statement can take the last values of a sequence. When it fails, that is undone."""
+"""From this rowid on, one statement could use up a sequence and then be undone, so triggers note such rowids."""
 _HAS_HIGH_SEQUENCE = f"SELECT 1 FROM main.sqlite_sequence WHERE seq >= {_HIGH_ROWID} -- internal"
 _IS_COUNTED = "instr(upper(sql), 'AUTOINCREMENT') > 0"
 _COUNTED_TABLES = f"SELECT name FROM sqlite_master WHERE type = 'table' AND {_IS_COUNTED} -- internal"
@@ -67,7 +67,7 @@ _UNGUARDED_TABLES = f"""SELECT name, {_IS_COUNTED} FROM sqlite_master t
     AND name NOT IN (SELECT tbl_name FROM sqlite_temp_master WHERE name GLOB '{OWN_PREFIX}_[0-9]*')
     AND NOT EXISTS (SELECT 1 FROM sqlite_master v WHERE type = 'table' AND NOT rootpage
                     AND t.sql GLOB 'CREATE TABLE [''"]*' AND instr(t.name, v.name || '_') = 1)"""
-"""It leaves out virtual tables, and the tables in which SQLite stores them."""
+"""Finds the tables that lack rowid guards, except virtual tables and those in which SQLite stores them."""
 
 
 class Writer(Connection):
@@ -94,7 +94,7 @@ class Writer(Connection):
         self.recorded: list[tuple[str, Any, bool]] = []
         """During a trial, the statements that have been recorded for the current proposal."""
         self.closed_tables: Collection[str] = ()
-        """The virtual tables, while a trial runs and no statement is being recorded."""
+        """The virtual tables that refuse writes, because a trial is running and would not record them now."""
         try:
             TEMPORARY.claim(self, path.parent)
             sqlite3.Connection.setlimit(self, sqlite3.SQLITE_LIMIT_VARIABLE_NUMBER, VARIABLES_MAX)
@@ -144,7 +144,7 @@ class Writer(Connection):
             raise self.failure
 
     def _begin_anew(self) -> None:
-        """SQLite turns foreign keys on or off only between transactions.
+        """Begin a new transaction, because SQLite turns foreign keys on or off only between two of them.
 
         A node gives each migration a batch of its own. So a transaction is open here only if it is empty, or if a test
         calls the machine directly.
@@ -187,7 +187,7 @@ class Writer(Connection):
             finally:
                 fault = self.fault
                 self.take_back()
-                if fault is not None:  # The application may have caught it.
+                if fault is not None:  # Fail even if the application has caught the error.
                     raise fault
             if (self._changed_schema or self._deferred.has_keys or self.is_migrating) and self.failure is None:
                 self._finish()
@@ -195,7 +195,7 @@ class Writer(Connection):
             self.row_sum, self.written.is_behind, self._deferred.lost_count = 0, False, False
             self._control("ROLLBACK TO command")
             if not isinstance(error, Exception | KeyboardInterrupt):
-                # A call of sys.exit or an extension's panic happens on every node, and would stop them all.
+                # Wrap sys.exit or an extension's panic, which would otherwise stop every node.
                 raise RuntimeError(f"{type(error).__name__}: {error}") from error
             raise
         finally:
@@ -227,12 +227,12 @@ class Writer(Connection):
         self._control_within(f"RELEASE {savepoint.name}")
 
     def roll_back(self, savepoint: Savepoint) -> None:
-        # SQLite would end them only if the batch has changed the schema, and batches differ between nodes.
+        # Always close the cursors. SQLite would end them only after a schema change in the batch, which varies by node.
         self._close_cursors()
         self._control_within(f"ROLLBACK TO {savepoint.name}")
         self.row_sum = savepoint.written
         del (self._context._enqueued() or [])[savepoint.enqueued :]
-        # A rollback leaves the pragmas of a migration in force.
+        # A rollback leaves the pragmas of a migration in force, so they stay in the recording.
         undone = self.recorded[savepoint.recorded :]
         self.recorded[savepoint.recorded :] = [each for each in undone if self.is_migrating and pragma_of(each[0])]
 
@@ -281,7 +281,7 @@ class Writer(Connection):
         self._met_high_rowid = True
 
     def _has_high_key(self) -> bool:
-        """A sequence goes on from its stored value or from the largest key, which an update can have raised."""
+        """Whether a sequence is nearly used up, by its stored value or by a key that an update has raised."""
         high = f"WHERE _rowid_ >= {_HIGH_ROWID} LIMIT 1{INTERNAL}"
         tables = (f"SELECT 1 FROM main.{quoted(name)} {high}" for (name,) in self._rows_if_any(_COUNTED_TABLES))
         return any(map(self._rows_if_any, [_HAS_HIGH_SEQUENCE, *tables]))
@@ -292,7 +292,7 @@ class Writer(Connection):
         return []
 
     def _control(self, sql: str, parameters: Any = ()) -> sqlite3.Cursor:
-        if self.failure is not None:  # The application may have caught it.
+        if self.failure is not None:  # Fail again, in case the application has caught the error.
             raise self.failure
         try:
             return self.own(sql, parameters)
@@ -300,7 +300,7 @@ class Writer(Connection):
             raise self._local_failure(error) from error
 
     def _local_failure(self, error: Exception) -> Exception:
-        # SQLite may have rolled the batch back, and then it would commit each further statement by itself.
+        # End the loan. SQLite may have rolled the batch back, and would then commit each further statement alone.
         self.failure, self.is_lent = self.failure or storage_failure(error, self.path), False
         return self.failure
 
@@ -348,7 +348,7 @@ class Writer(Connection):
                 with self._unchecked():
                     if rewatches:
                         self.written.watch()
-                    if is_timed:  # Under earlier rules this waits, because it can abort a running statement.
+                    if is_timed:  # Earlier rules leave this to the end, since it can abort a running statement.
                         timeless.guard(self)
         with self._unchecked():
             self._guard_rowids()
@@ -366,7 +366,7 @@ class Writer(Connection):
     def _drop(self, sql: str, run: Callable[[], object]) -> None:
         with self._unchecked():
             self._children = dropping.children_of_tables(self, with_itself=self._rules >= 2)
-        # The authorizer refuses to drop a table that is still among these.
+        # Take the table out of ``_children``, or the authorizer refuses to drop it.
         table = self._table_of(sql) if self._rules >= 2 else None
         if table is None or (children := self._children.pop(table, None)) is None:
             run()
@@ -381,7 +381,7 @@ class Writer(Connection):
                 self.is_lent = False
 
     def _unwatch_altered(self, sql: str) -> bool:
-        """SQLite would not drop a column that a trigger uses."""
+        """Drop our triggers, which would block DROP COLUMN. Returns whether to watch the table again afterwards."""
         table, drops_column = self._table_of(sql), has_word(sql, "DROP")
         if self.is_migrating and table is not None and has_word(sql, "RENAME"):
             self._touched.add(table.lower())
@@ -393,7 +393,7 @@ class Writer(Connection):
 
     def _table_of(self, sql: str) -> str | None:
         self._altered = None
-        self.compiles(sql)  # The authorizer is told which table it is.
+        self.compiles(sql)  # Compiling calls the authorizer, which sets ``_altered``.
         self.refusal = None
         return self._altered
 
@@ -406,13 +406,13 @@ class Writer(Connection):
             self.is_lent = self.failure is None
 
     def _guard_rowids(self) -> None:
-        """After the largest rowid, SQLite picks new ones at random, or with AUTOINCREMENT reports a full disk."""
+        """Refuse the largest rowid. After it, SQLite picks random ones, or with AUTOINCREMENT reports a full disk."""
         for name, has_sequence in self.own(_UNGUARDED_TABLES).fetchall():
             table = 'main."' + name.replace('"', '""') + '"'
             if name.startswith(OWN_PREFIX) or not self.compiles(f"SELECT _rowid_ FROM {table}"):
                 continue
             lowest, note = (_HIGH_ROWID, f"SELECT {_NOTE_HIGH}();") if has_sequence else (NO_ROWID, "")
-            # Even an ignored row advances a sequence.
+            # Even an ignored row advances a sequence, so such a table is also guarded before the insert.
             for event in ("AFTER INSERT", "AFTER UPDATE", *["BEFORE INSERT"] * has_sequence):
                 self.own(
                     f"CREATE TEMP TRIGGER {OWN_PREFIX}_{next(self.numbers)} {event} ON {table} "
@@ -426,7 +426,7 @@ class Writer(Connection):
         if action in (sqlite3.SQLITE_ALTER_TABLE, sqlite3.SQLITE_DROP_TABLE):
             self._altered = detail or name
         if action in _WRITING and name in self.closed_tables:
-            # The write would not be recorded. In an ordinary table the replay notices that, by the hash of the rows.
+            # Refuse a write that would not be recorded. In ordinary tables, the hash of the rows reveals one instead.
             return refused(f"writing {name} through a cursor that is not from db", "only db's cursors are recorded")
         if self.is_migrating and action in _WRITING:
             self._touched.add(name)
@@ -441,7 +441,7 @@ class Writer(Connection):
             is_local = name in _LOCAL_TABLES or (name, detail) == ("sqlite_master", "rootpage")
             if not detail and self._rules >= 2:  # Without a column, SQLite passes the names as they are written.
                 is_local |= name == "sqlite_temp_schema" or (database or "").lower() == "temp"
-            # SQLite itself reads its catalogue to change it.
+            # Allow the catalogue during a change of the schema, because SQLite itself reads it then.
             if is_local and not (self._changes_schema and name.endswith("_master")):
                 return refused(f"reading {name}.{detail or '*'}", "it differs between nodes")
         if action == sqlite3.SQLITE_PRAGMA and name not in (_MIGRATING if self.is_migrating else _HARMLESS_PRAGMAS):

@@ -23,7 +23,7 @@ from .tables import INTERNAL, NOT_OURS, OWNER, Table, describe, quoted
 VALUE_LENGTH_MAX = 4 << 20
 """A longer text or blob counts only by its length, because passing it to Python would copy it several times."""
 COLUMNS_PER_CALL = 48
-"""Some builds of SQLite allow a function only 100 arguments."""
+"""A wider row is hashed in several calls, because some builds of SQLite allow a function only 100 arguments."""
 MODULUS = 0xFFFFFFFFFFFFFFC5
 """The hash is the sum modulo this, the largest prime of 64 bits."""
 
@@ -47,12 +47,12 @@ class Written:
         self._define_fold()
 
     def _add(self, *values: object) -> None:
-        # A CRC is linear, so in a plain sum the changes of two rows could cancel out. Those of cubes do not.
+        # Sum the cubes, because a CRC is linear, and in a plain sum the changes of two rows could cancel out.
         seed = crc32c(encode(values)) + 0x9E3779B97F4A7C15
         self._db.row_sum += seed * seed * seed
 
     def keeping(self, parameters: Iterator[Any]) -> Iterator[Any]:
-        """In ``executemany``, each set of parameters is a statement of its own."""
+        """Keep the hash after each row of ``executemany``, because a later row's failure does not undo that one."""
         while True:
             try:
                 item = next(parameters)
@@ -67,7 +67,7 @@ class Written:
     def watch(self, *, created: bool = False) -> None:
         """Give each table its triggers. If those that lack them were just ``created``, their rows count as written."""
         db = self._db
-        # A new virtual table can claim the name of an older table.
+        # A new virtual table can make an older table count as its storage, which must then lose its triggers.
         shadows, unwatched = db.own(_WATCHED_SHADOWS).fetchall(), db.own(_UNWATCHED).fetchall()
         if created and (shadows or unwatched) and self._must_wait():
             return
@@ -85,7 +85,7 @@ class Written:
 
     def before_alter(self, table: str | None, *, drops_column: bool) -> bool:
         """Drop the triggers of the table, or of all. Returns whether ``watch`` should make new ones afterwards."""
-        if not drops_column and self._must_wait():  # SQLite would not drop a column that a trigger uses.
+        if not drops_column and self._must_wait():  # A column cannot be dropped under a trigger, so that cannot wait.
             return False
         self._unwatch(table)
         return True
@@ -98,9 +98,9 @@ class Written:
         self.watch()
 
     def _must_wait(self) -> bool:
-        """A change of a temporary trigger can abort a statement whose rows the application is still reading."""
+        """Whether a statement is running. Triggers must then stay as they are, since a change could abort it."""
         try:
-            # Once a batch has written to an R-tree, that keeps a statement of its own running until a savepoint.
+            # A savepoint ends the statement that an R-tree keeps running after a write, which must not count here.
             self._db.own("SAVEPOINT probe")
             self._db.own("RELEASE probe")
         except sqlite3.OperationalError as error:
@@ -132,7 +132,7 @@ def _call(table: Table, kind: int, row: str, columns: tuple[str, ...]) -> str:
 
 
 def _arguments(value: str) -> str:
-    """The value, and whether it is a blob. Text is passed as a blob too, because Python refuses invalid UTF-8.
+    """The SQL for a value and whether it is a blob. Text is passed as a blob, since Python refuses invalid UTF-8.
 
     Numbers sort before text, and text before blobs. Each mention of a column or function costs a call of the
     authorizer whenever a statement is compiled, so there are few.

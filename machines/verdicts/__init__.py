@@ -1,1 +1,1 @@
-"""What the log decides about the application's machine (docs/reference/machines.md)."""
+"""What the log decides about the application's machine (docs/contributing/machines.md)."""

@@ -6,6 +6,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 
 from ...base.logs import get_logger
+from ...base.redaction import class_in
 from ...raft.core.entry import Entry, Snapshot
 from ...raft.core.events import Role, RoleChange
 from ...raft.node.apply.backlog import PIECE_ENTRIES
@@ -35,7 +36,7 @@ class Checker(Part):
         reports: Callable[[], Mapping[str, Report]],
         idle: Callable[[], None],
     ) -> None:
-        """If this node leads, ``decide`` is called in place of sending a report, and ``reports`` are the members'."""
+        """A leader calls ``decide`` in place of sending a report, and gets the members' reports from ``reports``."""
         super().__init__(shared)
         loop, staging, lookahead, _, file = shared
         self._file, self._decide, self._reports, self._program = file, decide, reports, staging.applier.program
@@ -174,7 +175,13 @@ class Checker(Part):
         if batch.contradicted:
             self._applied_anyway(batch.contradicted)
         if (failure := batch.failure) is not None and failure.error and self.survives(failure):
-            _LOG.error("apply_failed", index=failure.index, error=failure.error, exc_info=failure.__cause__)
+            _LOG.error(
+                "apply_failed",
+                index=failure.index,
+                error=class_in(failure.error),
+                next_step="fencepost machine status",
+                exc_info=failure.__cause__,
+            )
         for index in self._lookahead.abandoned_from(first):
             if index not in orders.abandoned:  # The record has arrived during the batch.
                 self._abandoned(index)
@@ -192,7 +199,7 @@ class Checker(Part):
     def installed(self, *, is_copy: bool, had_given_way: bool) -> None:
         if had_given_way:
             self.repair.begin_pause()
-        # An empty machine means that the operator has moved the wrong files away.
+        # A copy ends the difference. So does an empty machine, whose wrong files the operator has moved away.
         if is_copy or self._staging.host.is_empty:
             self._file.store(differs_at=0, difference="")
         self._check()
@@ -228,7 +235,7 @@ class Checker(Part):
         return is_staged and index not in self.skipped and index not in self._left_out
 
     def told(self, peer: str, outcomes: Outcomes) -> None:
-        """The leader announces outcomes on which a majority agrees. A stalled node makes do with their records."""
+        """Take in the outcomes that the leader announces. A stalled node ignores them, and reads the log instead."""
         if not outcomes.through:
             self.repair.end_pause()
         elif peer == self._loop.raft.leader and not self._loop.applier.stalled:
@@ -278,7 +285,7 @@ class Checker(Part):
     def _lone_failure(self) -> CannotApply | None:
         """The failure of this node's machine, once the cluster has settled that entry without it."""
         failure = self._staging.failure
-        # An announcement can overtake the record that abandons the entry.
+        # An announcement can overtake the record that abandons the entry, so wait until the log is read that far.
         if failure is None or failure.index > self._known.through or self._lookahead.read_index < self._needs_reading:
             return None
         return failure if failure.error and self.survives(failure) else None
@@ -293,13 +300,13 @@ class Checker(Part):
         if known.build != self._program.build:
             library = f" or SQLite ({self._program.library} here)" if self._program.library else ""
             difference += f", which came from another program{library}"
-        # Another program explains another outcome of a proposal, so a release of changed logic raises no doubt.
+        # A different program explains a different outcome, so a release with new logic is not reported as overruled.
         is_explained = known.build != self._program.build and index not in self._lookahead.scans
         self._has_lost(index, difference, is_firm=known.firm or is_explained)
         self.repair.give_way(index, difference)
 
     def outvoted(self, index: int, difference: str) -> None:
-        """A majority has another digest. That majority may include a copy that no scan has confirmed yet."""
+        """Give way to a majority's digest. If that may rest on an unconfirmed copy, report ``overruled`` too."""
         record = self._lookahead.record
         self._has_lost(index, difference, is_firm=record.compared_index == record.pass_index)
         self.repair.give_way(index, difference)

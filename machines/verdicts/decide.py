@@ -1,4 +1,7 @@
-"""The leader's rule: from the voters' reports to the next verdict (docs/reference/machines.md). No clock and no I/O."""
+"""The leader's rule: from the voters' reports to the next verdict (docs/contributing/machines.md).
+
+No clock and no I/O.
+"""
 
 from __future__ import annotations
 
@@ -182,7 +185,7 @@ def _by_minority(tally: Tally, index: int, camp: Camp, failed: Camp, voted: Camp
         reference, able = _reference(index, camp), {node: voted[node] for node in voted if node in tally.awaited}
         through = max(index, min(_agreement(tally, index, {"": reference} | able).values()))
         verdict = Settle(_outcomes(tally, reference, through, firm=False), False, ())
-    elif failed and not outstanding:  # A failure comes at once and a success can take long, so no time limit is fair.
+    elif failed and not outstanding:  # Wait without a limit, since a success can take far longer than a failure.
         verdict = _abandoned(failed.values())
     else:
         return None
@@ -197,7 +200,7 @@ def _by_minority(tally: Tally, index: int, camp: Camp, failed: Camp, voted: Camp
 
 
 def _skipped(tally: Tally) -> Abandoned | None:
-    """An entry in ``skip_entries`` that no majority can get past. The operator's word counts even if it is settled."""
+    """Abandon an entry in ``skip_entries`` that a majority cannot get past, even if it is already settled."""
     # Count only recent reports. An older one may be stuck at an entry whose abandonment the leader has compacted.
     since, reports = max(tally.abandoned_at, tally.term_start), tally.reports
     for report in reports.values():
@@ -230,7 +233,7 @@ def _camps(tally: Tally, index: int, reports: Camp) -> list[Camp]:
 
 
 def _known(tally: Tally, index: int, camp: Camp) -> Camp:
-    """The voters that know their mark. A node does not if it has ``compare=False``, or has restarted after a scan."""
+    """The voters that know their mark. One with ``compare=False``, or restarted after a scan, does not."""
     return {node: each for node, each in camp.items() if tally.compares and is_known(each.marks[index])}
 
 

@@ -24,7 +24,7 @@ _LOG = get_logger("fencepost.embedding")
 PATIENCE_TIMEOUTS = 3
 """For how many election timeouts the leader waits for a vote. It then ignores that voter until it catches up."""
 TIE_TIMEOUTS = 10
-"""For how many it waits instead if the vote could break a tie. A follower has this long to verify its checksums."""
+"""For how many election timeouts it waits in a tie. A follower has this long to verify its checksums."""
 RECORD_HEARTBEATS = 2
 """Outcomes that were announced are recorded after this many heartbeats."""
 _RECORD_BYTES_OF_MARK = 24
@@ -74,7 +74,7 @@ class Decider(Part):
         self.staged(peer, report.staged, is_usual=report.able and not report.failure.entry)
 
     def staged(self, node: str, index: int, *, is_usual: bool) -> None:
-        """Counting the votes takes long. While majorities decide, it can wait until a majority has more to say."""
+        """Note a node's progress. Counting votes is slow, so it usually waits until a majority has got further."""
         self._staged[node] = index
         if index >= self._decided:
             self._slow.discard(node)
@@ -114,7 +114,7 @@ class Decider(Part):
     # -- deciding -----------------------------------------------------------------------------------
 
     def look(self) -> None:
-        if self._is_deciding or not self._may_decide():  # Announcing a verdict can stage the next batch.
+        if self._is_deciding or not self._may_decide():  # An announcement can call this again.
             return
         if self._awaits_record and not self._recorder.is_ready:
             return
@@ -164,7 +164,7 @@ class Decider(Part):
         )
 
     def _follow(self, decision: Decision, tally: Tally) -> bool:
-        """Returns whether more may be left to decide."""
+        """Act on a decision, and return whether more may be left to decide."""
         if isinstance(decision, Wait):
             if self._waiting[0] != decision.entry:
                 self._waiting = decision.entry, self._loop.now()
@@ -184,9 +184,9 @@ class Decider(Part):
         return False
 
     def _settle(self, settle: Settle) -> None:
-        # The voters may have read more than this node, whose own log can be behind what is committed.
         if settle.needed is not None:
             self._spare_all_but(settle.needed if settle.at_once else self._loop.raft.peers)
+        # Name the commit index, because the voters may have read more of the log than this node has.
         outcomes = settle.outcomes._replace(read_index=self._loop.raft.commit_index, spare=self._spare)
         self._decided, self._has_majority = outcomes.through, settle.at_once or bool(settle.needed)
         if outcomes.marks or self._staging.last_proposal > self._needs_record:
@@ -201,7 +201,7 @@ class Decider(Part):
             self._checker.told(self._loop.raft.node_id, outcomes)
 
     def _spare_all_but(self, needed: Collection[str]) -> None:
-        """A spare follower still votes, only later. So if a needed one fails, that delays one batch."""
+        """Make the other followers spare. They still vote, only later, so a needed one's failure delays one batch."""
         watched = [node for node, each in self._heard.current().items() if each.is_watched]
         if (spare := frozenset(self._loop.raft.peers).difference(needed, watched)) != self._spare:
             self._spare = spare
@@ -210,7 +210,7 @@ class Decider(Part):
     # -- recording ----------------------------------------------------------------------------------
 
     def _keep(self, outcomes: Outcomes) -> None:
-        """An idle machine's log goes on with other entries, and a list of empty ranges would grow without end."""
+        """Keep outcomes until they are recorded. Empty ranges are merged, or an idle machine's would pile up."""
         if self._unrecorded and not outcomes.marks and outcomes.known_after <= outcomes.after:
             self._unrecorded[-1] = self._unrecorded[-1]._replace(through=outcomes.through)
         else:

@@ -43,7 +43,7 @@ class DriftWatch:
         return self._running if has_ended else self._ended
 
     def begin_after(self, index: int) -> None:
-        """What came before this index no longer counts, because the state was replaced or chosen there."""
+        """Forget the differences up to this index, because the state was replaced or chosen there."""
         self._running = self._ended = None
         if self.drift.since:
             self.drift = Drift(through=index)

@@ -1,8 +1,8 @@
 """Keeps the log to what every member's program can apply, while the application is released node by node.
 
 One rule covers the version, the kinds of command and their fields: the cluster gains something once every member is
-connected and has it. A member that connects without a kind or field takes it away at once. From feature level 7 the
-log records the result, so that it holds while that member is down. Below that, only the handshakes count.
+connected and has it. A member that connects without a kind or field takes it away at once. The log records the result,
+so that it holds while that member is down.
 """
 
 from __future__ import annotations
@@ -12,11 +12,9 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from ...api.handlers.levels import FeatureLevels
-from ...api.proposals.envelope import decode_envelope, encode_version, is_resent
+from ...api.proposals.envelope import decode_envelope, encode_version
 from ...api.status import MachineVersion
-from ...base.errors import Busy, CommandInvalid, FieldUnknown, NotLeader
-from ...base.levels import FIRST_LEVEL, MACHINES_LEVEL, NEWER_RULES_LEVEL, RECORDED_LEVEL, VERDICTS_LEVEL
+from ...base.errors import Busy, CommandInvalid, FieldUnknown
 from ...base.logs import get_logger
 from ...raft.core.entry import Entry, Snapshot
 from ...raft.core.events import Role
@@ -34,14 +32,14 @@ HELD = "waits for `fencepost machine upgrade`"
 
 
 class ProgramGate(Part):
-    def __init__(self, shared: Shared, directory: DataDirectory, levels: FeatureLevels, sequencer: Sequencer) -> None:
+    def __init__(self, shared: Shared, directory: DataDirectory, sequencer: Sequencer) -> None:
         super().__init__(shared)
-        self._directory, self._levels, self._sequencer = directory, levels, sequencer
+        self._directory, self._sequencer = directory, sequencer
         self._program, self._peers = shared.staging.applier.program, shared.members.network.identities
         self._raising, self._recorder = _Raising(), Recorder(shared.loop, shared.lookahead)
         self._look_at = 0
         self._lacking: tuple[object, int, frozenset[str]] = (None, -1, frozenset())
-        """The features that cannot be used, after the record and the number of handshakes from which they follow."""
+        """A cache: the record, the count of handshakes, and the features that cannot be used with those."""
         self._store_version()
 
     @property
@@ -60,9 +58,7 @@ class ProgramGate(Part):
         reasons |= {node: f"has version {version}" for node, version in known.items() if version < newest}
         reasons |= {node: "has no state machine" for node in known if self._peers.has_machine.get(node) is False}
         reasons |= dict.fromkeys(self._members.disconnected(), "is not connected")
-        return MachineVersion(
-            self.version, self._program.version, newest, dict(sorted(reasons.items())), not self._level_allows()
-        )
+        return MachineVersion(self.version, self._program.version, newest, dict(sorted(reasons.items())))
 
     # -- requests -----------------------------------------------------------------------------------
 
@@ -73,11 +69,7 @@ class ProgramGate(Part):
         """
         if self.version >= self._program.version:
             return False
-        loop = self._loop
-        if loop.raft.role is not Role.LEADER:
-            may_rise = self._is_new() and self._level_allows()
-        else:  # The level is not known before the leader has caught up.
-            may_rise = loop.applier.last_applied < loop.raft.term_start_index or self._level_allows()
+        may_rise = self._loop.raft.role is Role.LEADER or self._is_new()
         return may_rise and self.common_version() > self.version and not self._objections()
 
     def admits(self, proposal: bytes) -> bool:
@@ -86,38 +78,21 @@ class ProgramGate(Part):
         """
         if self._loop.raft.role is not Role.LEADER:
             return True
-        if (admitted := self._lookahead.record.admitted) is None and not self._is_settled_without_record():
-            return False
-        if admitted is None and is_resent(proposal):  # A member of release 0.6.0 would ignore the entry.
-            return False
+        if (admitted := self._lookahead.record.admitted) is None:
+            return False  # The first proposal waits until the log has recorded the members' program.
         if self._lacking[0] is not admitted or self._lacking[1] != self._peers.handshakes:
             self._lacking = admitted, self._peers.handshakes, self._lacking_features(admitted)
         if self._lacking[2] and (envelope := decode_envelope(proposal)):
             self._check_features(envelope.command)
-        if admitted is None and self._peers.lacking_kinds:
-            self._check_kind(proposal)
         if self._staging.version < self._program.version and self.is_rising():
             raise Busy("the state machine is being migrated")
-        if admitted is not None and self._program.on_leader != admitted.on_leader and self._switches(admitted):
+        if self._program.on_leader != admitted.on_leader and self._switches(admitted):
             raise Busy("the cluster is switching the node on which apply runs")
         return True
 
-    def _is_settled_without_record(self) -> bool:
-        """Whether the cluster's level is too low for a record. Otherwise its first command waits for that."""
-        levels, loop = self._levels, self._loop
-        try:
-            if self._staging.keeps_files:
-                levels.require("a state machine on disk", MACHINES_LEVEL)
-            elif self._program.abandons and levels.rises_on_demand:
-                levels.require("abandoning a proposal", VERDICTS_LEVEL)
-        except NotLeader:
-            return False
-        is_unknown = self._directory.level == FIRST_LEVEL and not loop.applier.last_applied
-        return not is_unknown and self._directory.level < VERDICTS_LEVEL
-
-    def _lacking_features(self, admitted: Admitted | None) -> frozenset[str]:
+    def _lacking_features(self, admitted: Admitted) -> frozenset[str]:
         lists = [each.features for each in self._members.known().values()]
-        return self._program.features.lacking(common([admitted.features if admitted else (), *lists]))
+        return self._program.features.lacking(common([admitted.features, *lists]))
 
     def _check_features(self, command: bytes) -> None:
         features, members = self._program.features, self._members
@@ -132,19 +107,10 @@ class ProgramGate(Part):
         if older:
             kind = CommandInvalid if features.is_kind(used[0]) else FieldUnknown
             raise kind(f"the program on {', '.join(older)} does not know {what}; {_REMEDY}", next_step=_REMEDY)
-        self._lacking = None, -1, frozenset()  # A member may have been removed.
+        self._lacking = None, -1, frozenset()  # Recompute it next time, since a member may have been removed.
         reasons = dict.fromkeys(sorted(absent), "is not connected") or self.status().held_back_by
-        if self._lookahead.record.admitted is not None:
-            why = "".join(f"; {node} {reason}" for node, reason in reasons.items())
-            raise Busy(f"the cluster does not admit {what} yet{why}")
-
-    def _check_kind(self, proposal: bytes) -> None:
-        """Releases before 0.7.0 announce only their kinds."""
-        kind, lacking = self._program.kind_of(proposal), self._peers.lacking_kinds
-        older = {node for node in self._members.others() if kind in lacking.get(node, ())}
-        if older and (older := older - self._members.disconnected()):
-            names = ", ".join(sorted(older))
-            raise CommandInvalid(f"the program on {names} does not know proposals of the kind {kind}; {_REMEDY}")
+        why = "".join(f"; {node} {reason}" for node, reason in reasons.items())
+        raise Busy(f"the cluster does not admit {what} yet{why}")
 
     # -- the members --------------------------------------------------------------------------------
 
@@ -155,14 +121,14 @@ class ProgramGate(Part):
         return not self._staging.applier.applied
 
     def common_version(self) -> int:
-        """A disconnected member may have been downgraded. But a new cluster does not wait for an absent founder."""
+        """The version that the cluster can rise to. An absent member blocks a rise, unless the cluster is new."""
         is_new, others = self._is_new(), self._members.others()
         counted = filter(self._peers.has_met, others) if is_new else others
         lowest = min([self._program.version, *map(self._version_of, counted)])
         return lowest if lowest > self.version and (is_new or not self._members.disconnected()) else self.version
 
     def _objections(self) -> dict[str, str]:
-        """The members because of which the next version is not tried, although they have it."""
+        """The members that have the next version but keep it from being tried, each with the reason."""
         record, known = self._lookahead.record, self._members.known()
         if (failed := record.failed_migration) and failed.version > self.version:
             same = [node for node, each in known.items() if each.build == failed.build]
@@ -172,26 +138,19 @@ class ProgramGate(Part):
             return {}
         return {node: HELD for node, each in known.items() if each.holds_version}
 
-    def _level_allows(self) -> bool:
-        return self._levels.level >= MACHINES_LEVEL or self._levels.rises_on_demand
-
     def _common_program(self, earlier: Admitted | None) -> Admitted:
         known = list(self._members.known().values())
         libraries = {each.library for each in known}
         is_complete = not self._members.disconnected()
         features = [each.features for each in known]
         rules, votes = min(each.rules for each in known), all(each.votes for each in known)
-        # Use only the rules of 0.7.0 below that level, because a member may still be rolled back to that release.
-        if self._levels.level < NEWER_RULES_LEVEL:
-            rules = min(rules, 2)
         if earlier is None:
             # If the log already has proposals, ``apply_on="leader"`` is admitted by a second record. The nodes take
             # that change as their signal to compact the log.
-            on_leader = all(each.on_leader for each in known) and self._levels.level >= RECORDED_LEVEL
-            on_leader &= not self._staging.last_proposal
+            on_leader = all(each.on_leader for each in known) and not self._staging.last_proposal
             return Admitted(self.version, common(features), min(libraries), rules, votes, on_leader)
         on_leader = earlier.on_leader != self._switches(earlier)
-        # A new kind or field may need the migration that has come with it.
+        # Admit no new kind or field while a member is absent, or a migration that it may need is pending.
         if not is_complete or self.common_version() > self.version:
             features.append(earlier.features)
         return Admitted(
@@ -209,11 +168,11 @@ class ProgramGate(Part):
         return all(each.on_leader == on_leader for each in self._members.known().values())
 
     def _switches(self, admitted: Admitted, *, is_kept: bool = False) -> bool:
-        """Replicas that are split could not replay the leader's SQL, so they wait for ``machine keep``."""
+        """Whether to switch where ``apply`` runs. Split replicas could not replay SQL, so they await ``keep``."""
         if not self._all_ask_for(on_leader=not admitted.on_leader) or self._members.disconnected():
             return False
         is_whole = is_kept or not self._lookahead.record.split
-        return admitted.on_leader or (self._levels.level >= RECORDED_LEVEL and is_whole)
+        return admitted.on_leader or is_whole
 
     def after_keep(self) -> list[Admitted]:
         """The switch to ``apply_on="leader"``, if one is due. It is appended together with ``machine keep``.
@@ -230,8 +189,6 @@ class ProgramGate(Part):
         record, is_leader = self._lookahead.record, self._loop.raft.role is Role.LEADER
         if record.on_leader or not is_leader or not self._all_ask_for(on_leader=True):
             return None
-        if self._directory.level < RECORDED_LEVEL and not self._levels.rises_on_demand:
-            return f"the cluster's feature level is below {RECORDED_LEVEL}", "fencepost cluster upgrade"
         if record.split:
             return "the replicas are split", "fencepost machine keep NODE --dry-run"
         if record.admitted is not None and (absent := ", ".join(sorted(self._members.disconnected()))):
@@ -247,23 +204,15 @@ class ProgramGate(Part):
         if loop.applier.last_applied < loop.raft.term_start_index:
             return
         is_rising = self.is_rising()
-        if self._levels.level >= VERDICTS_LEVEL and (is_rising or now >= self._look_at or admitted is None):
+        if is_rising or now >= self._look_at or admitted is None:
             self._look_at = now + loop.raft.options.heartbeat_interval // 2
             if (program := self._common_program(admitted)) != admitted:
                 return self._recorder.append(program)
         if is_rising:
-            self._raise_version(admitted)
+            # Each migration has an entry of its own, so that it can be abandoned alone.
+            self._raising.pending, self._look_at = True, 0
+            self._sequencer.propose_internal((encode_version(self.version + 1),), self._raising, (None,))
         return None
-
-    def _raise_version(self, admitted: Admitted | None) -> None:
-        """With a record, each migration has an entry of its own, so that it can be abandoned alone."""
-        try:
-            self._levels.require("a version of the state machine", MACHINES_LEVEL)
-        except NotLeader:  # A new cluster raises its feature level first.
-            return
-        self._raising.pending, self._look_at = True, 0
-        entry = encode_version(self.version + 1 if admitted else self.common_version())
-        self._sequencer.propose_internal((entry,), self._raising, (None,))
 
     def applied(self, entries: list[Entry], results: list[Any]) -> None:
         self._store_version()

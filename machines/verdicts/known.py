@@ -32,7 +32,7 @@ class KnownOutcomes:
         self._loop, self._lookahead, self._has_learned = loop, lookahead, has_learned
         self._kept_max = min(loop.raft.options.window_entries or KEPT_MAX, KEPT_MAX)
         self._kept: deque[Outcomes | Settled] = deque()
-        """A record is unpacked when it is needed."""
+        """The log's records stay packed until they are needed."""
         self._early: deque[Outcomes] = deque(maxlen=KEPT_MAX)
         """Announcements that cannot be used yet, because an earlier one is missing. The log's record fills the gap."""
         self._hints = [unpacked(each) for each in lookahead.hints]
@@ -80,7 +80,7 @@ class KnownOutcomes:
         self._early.clear()
 
     def continue_from_lookahead(self) -> None:
-        """A snapshot has replaced all of the log that the lookahead had read."""
+        """Go on from the lookahead, after a snapshot has replaced all of the log that it had read."""
         self.through, self._unread_from = max(self.through, self._lookahead.record.settled), 0
 
     # -- using --------------------------------------------------------------------------------------
@@ -122,7 +122,7 @@ class KnownOutcomes:
 
     def _read_again(self) -> None:
         loop, log = self._loop, self._loop.raft.log
-        # A record is about earlier entries. So the part of the log that is applied need not be read again.
+        # A record is about earlier entries, so those in the applied part of the log need not be read again.
         first = max(self._unread_from, loop.applier.last_applied + 1)
         last = min(self._lookahead.read_index, first + READ_FACTOR * self._kept_max - 1)
         if first >= log.window_start:

@@ -77,13 +77,13 @@ class Lookahead:
         return self._programs[at], self._changes[at] if at < len(self._changes) else NEVER
 
     def abandoned_from(self, index: int) -> dict[int, Abandoned]:
-        """A copy, so that it is certain which records a batch has known."""
+        """The abandonments from ``index`` on. It is a copy, so it still shows later which ones a batch knew."""
         if self.last_abandonment[0] < index:
             return {}
         return {at: each for at, each in self.abandoned.items() if at >= index}
 
     def safe_index(self) -> int:
-        """Up to here, this node knows each verdict that was committed when it learned that the entry was.
+        """The last index that is safe to stage, because this node has read the verdicts that were committed with it.
 
         A member that catches up therefore does not execute a command that the cluster has long abandoned.
         """

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from ...raft.node.loop import RaftLoop
-from ...server.ports import PeerNetwork
+from ...transport.peers.interface import PeerNetwork
 from ..applying.program import Abilities, decode_abilities
 from .messages import Outcomes, Report, encoded
 
@@ -22,7 +22,7 @@ class Members:
         return sorted({*configuration.voters, *configuration.outgoing})
 
     def others(self) -> set[str]:
-        raft = self._raft  # A removal can be undone until it is committed.
+        raft = self._raft  # A removed member counts until its removal is committed, since that can be undone.
         return {*raft.configuration.members, *raft.committed_configuration().members} - {raft.node_id}
 
     def disconnected(self) -> set[str]:

@@ -30,11 +30,11 @@ class Report(NamedTuple):
     """
 
     after: int
-    """``marks`` begins behind this index, because the leader has settled the earlier entries."""
+    """``marks`` begins after this index, because the leader has settled the earlier entries."""
     applied: int
     """The node has handed out the results up to this index. A new leader therefore settles those as they are."""
     staged: int
-    """The machine has executed the entries up to this index. Those behind ``applied`` still wait for a verdict."""
+    """The machine has executed the entries up to this index. Those after ``applied`` still wait for a verdict."""
     marks: Marks
     """The node's votes: the mark of each proposal and scan up to ``staged``."""
     read_index: int
@@ -47,7 +47,7 @@ class Report(NamedTuple):
     copied_at: int = 0
     """The index at which the node last took a copy. That copy is unconfirmed until a later scan has compared it."""
     failure: Failure = Failure()
-    """The node's vote on the entry behind ``staged``, if it could not execute that entry."""
+    """The node's vote on the entry after ``staged``, if it could not execute that entry."""
     differs_at: int = 0
     """If the node has given way and still has its own state, the index at which that state was found to differ."""
     difference: str = ""
@@ -66,7 +66,7 @@ class Report(NamedTuple):
 
 
 class Outcomes(NamedTuple):
-    """The leader has settled the entries from behind ``after`` up to ``through``, and announces that."""
+    """The leader's announcement that it has settled the entries after ``after``, up to ``through``."""
 
     after: int
     known_after: int

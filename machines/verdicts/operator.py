@@ -9,7 +9,6 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from ...api.handlers.levels import FeatureLevels
 from ...api.machine import (
     AbandonedEntry,
     AdmittedProgram,
@@ -28,7 +27,6 @@ from ...api.machine import (
 )
 from ...api.method import serves
 from ...base.errors import FencepostError, LeadershipLost, NotFound, NotLeader, WrongState
-from ...base.levels import VERDICTS_LEVEL
 from ...base.replies import Reply
 from ...base.units import SECOND
 from ...outbox.health.facts import NodeFacts
@@ -57,11 +55,10 @@ SCAN_WAIT_S = 10.0
 class MachineCalls:
     loop: RaftLoop
     verdicts: Verdicts | None
-    levels: FeatureLevels
     leader_address: Callable[[str], str]
     cluster_id: str
     versions: Mapping[str, int]
-    """Of the other members' machines."""
+    """The versions of the other members' machines."""
     reports: Callable[[], Sequence[NodeFacts]]
 
     def _leading(self) -> Verdicts:
@@ -70,8 +67,6 @@ class MachineCalls:
             raise NotFound("the leader runs no application's state machine", next_step="fencepost status")
         if verdicts.lookahead.read_index < self.loop.raft.term_start_index:
             raise NotLeader("this node was elected, but is not ready to lead yet")
-        if verdicts.lookahead.record.admitted is None:  # Otherwise the log has that level, applied or not.
-            self.levels.require("managing the state machine", VERDICTS_LEVEL)
         return verdicts
 
     @serves(GetMachine)
@@ -149,11 +144,11 @@ class MachineCalls:
 
     def _dismiss(self, verdicts: Verdicts, call: PendingCall) -> None:
         found, split_index = _findings(verdicts, self.reports()), verdicts.lookahead.record.split_index
-        # An entry that is abandoned meanwhile comes after these, and so its finding stays.
+        # An entry that is abandoned meanwhile has a higher index, so its finding is not dismissed unseen.
         indexes = [each.index for each in (*found.abandoned, found.failed_migration) if each]
         indexes += [each.entry for each in found.changed_results.values()]
         indexes += [each.entry for each in found.overruled.values()]
-        # A state that contradicts what callers were told may prevail only by an operator's choice.
+        # Leave out states that contradict what callers were told. Only an operator may choose one of those.
         facts = {node: each for node, each in self._facts().items() if not (each.drift and each.drift.count)}
         hashes, again = latest_hashes(facts, split_index), []
         sides = ([node for node in hashes if hashes[node] == each] for each in hashes.values())
@@ -215,7 +210,7 @@ class MachineCalls:
         self._record(verdicts, [Shrink()], PendingCall(self.loop, reply, request.limit_s, _unknown), ShrinkRequested())
 
     def _why_not_kept(self, verdicts: Verdicts, member: MemberProgram) -> str:
-        """A node that has given way still has its own state, until a copy arrives."""
+        """Why this member's state cannot be kept, or empty. One that has given way can be, until its copy arrives."""
         report, admitted = verdicts.decider.reports().get(member.node), verdicts.lookahead.record.admitted
         if member.node not in self.loop.raft.configuration.voters:
             return "it is not a voter, so it cannot lead and give out copies"

@@ -29,7 +29,7 @@ class Rejoining:
         self._began_at = self._next_at = 0
         """When the last hold began, and when the next one may begin."""
         self._rest_factor = REST_FACTOR
-        """The time between two holds, as a multiple of the first one's length. It doubles with each hold."""
+        """The time until the next hold, as a multiple of the last one's length. It doubles with each hold."""
 
     @property
     def holds(self) -> bool:

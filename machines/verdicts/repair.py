@@ -91,7 +91,7 @@ class Repair(Part):
     # -- the pause between copies -------------------------------------------------------------------
 
     def begin_pause(self) -> None:
-        """A copy has been installed. If the node's program differs, it will soon give way again."""
+        """Delay the next copy after one was installed, because a node whose program differs soon gives way again."""
         now = self._loop.now()
         doubled = 2 * self._pause_ns if now < self._pause_ends_at + SOUND_NS else 0
         self._pause_ns = min(max(doubled, self._loop.raft.options.election_timeout), PAUSE_MAX_NS)

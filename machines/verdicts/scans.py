@@ -1,4 +1,4 @@
-"""The leader makes the nodes compare all rows, a slice at a time (docs/reference/machines.md)."""
+"""The leader makes the nodes compare all rows, a slice at a time (docs/contributing/machines.md)."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class Scans(Part):
         self._checker = checker
         self._look_at = 0
         self._compared: dict[str, tuple[int, int]] = {}
-        """The process and the copy of each member, when this leader began its last pass."""
+        """Each member's boot id and last copy when this leader began its last pass. A change causes a new pass."""
 
     def role_changed(self, change: RoleChange) -> None:
         self._compared = {}
@@ -42,7 +42,7 @@ class Scans(Part):
             self._begin_if_due()
         elif is_urgent and self._checker.scan_misses_edit:
             self._recorder.append(Scan())
-        elif scanned_index != record.scan_index:  # This node was restarted, or has got a copy.
+        elif scanned_index != record.scan_index:  # After a restart or a copy the cursor is lost, so repeat the slice.
             self._recorder.append(record.scan, urgent=is_urgent)
         elif cursor is not None:
             self._recorder.append(Scan(*cursor), urgent=is_urgent)

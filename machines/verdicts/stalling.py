@@ -87,7 +87,7 @@ class StallWatch(Part):
         return found
 
     def role_changed(self, change: RoleChange) -> None:
-        # A new leader first waits for a round of answers.
+        # A new leader waits for a round of answers before it hands over, to learn who could take over.
         self._hand_over_at = max(self._hand_over_at, self._loop.now() + self._loop.raft.options.heartbeat_interval)
 
     def before_turn_ends(self, now: int) -> None:
@@ -117,7 +117,7 @@ class StallWatch(Part):
             self._tell(self.reports()[loop.raft.node_id])
         if not reason and self._is_excused(now):  # After a rewrite or a long trial, allow the leader time to catch up.
             self._untroubled_at = now + LAG_TIMEOUTS * loop.raft.options.election_timeout
-        # By this time, a member that lags for the same reason, such as a long migration, has said so.
+        # Wait first, so that members that lag for the same reason, such as a long migration, can say so.
         has_lagged = now >= self._untroubled_at + loop.raft.options.election_timeout
         cannot_lead = (
             reason or has_lagged or self._sequencer.trouble or loop.applier.last_applied < loop.raft.term_start_index
@@ -172,7 +172,7 @@ class StallWatch(Part):
 
     def _fails_on_every_voter(self, failure: CannotApply) -> bool:
         voters, failing, connected = {*self._members.voters()}, self._failing(failure), self._connected()
-        if self._appended_by_itself:  # Otherwise an absent voter may be a newer leader that is being restarted.
+        if self._appended_by_itself:  # Only then are absent voters ignored, since one might be a newer leader.
             voters &= connected
         # Wait until each voter can be told, or that voter would never learn why the others have gone.
         told = connected.intersection(failing)

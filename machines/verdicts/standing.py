@@ -27,7 +27,7 @@ class Standing(msgspec.Struct, frozen=True, omit_defaults=True):
     overruled: Overruled | None = None
     """The first verdict against this node that may have been wrong, until an operator dismisses it."""
     overruled_at: int = 0
-    """How far the log had been read when ``overruled`` was set. Only a dismissal behind this index ends it."""
+    """How far the log had been read when ``overruled`` was set. Only a dismissal after this index ends it."""
     drift: Drift = Drift()
     led_terms: tuple[int, ...] = ()
     """The last few terms in which this node was the leader."""
@@ -52,7 +52,7 @@ class StandingFile:
             self.store(overruled=Overruled(found.differs_at, doubt_of(directory.node_id, found.difference)))
 
     def premature(self, skip_entries: frozenset[int], last_index: int) -> frozenset[int]:
-        """After a restore, the indexes are used again, and a setting that was left behind would hit other commands."""
+        """The ``skip_entries`` to ignore. A restore reuses indexes, so an old setting would hit other commands."""
         earlier, is_restored = self.standing.premature_skips, self._directory.incarnation > 1
         found = sorted(each for each in skip_entries if is_restored and (each > last_index or each in earlier))
         if found:
@@ -62,7 +62,7 @@ class StandingFile:
 
     def store(self, **changes: Any) -> None:
         standing = self.standing = replace(self.standing, **changes)
-        if not self._keeps_files:  # A start rebuilds the state.
+        if not self._keeps_files:  # A start rebuilds a state in memory, so its difference is not stored.
             standing = replace(standing, differs_at=0, difference="")
         if standing != self._stored:
             directory, body = self._directory, msgspec.to_builtins(standing)

@@ -6,7 +6,6 @@ import asyncio
 from collections.abc import Callable, Iterable, Sequence
 
 from ...api.findings import LAGS
-from ...api.handlers.levels import FeatureLevels
 from ...api.handlers.transfer import TransferCalls
 from ...base.errors import Busy
 from ...outbox.health.facts import Stranded
@@ -17,7 +16,7 @@ from ...raft.core.messages import MachineMessage, Stalled
 from ...raft.node.apply.staging import Phase
 from ...raft.node.observers import LoopObserver
 from ...raft.ports import Randomness
-from ...server.ports import PeerNetwork
+from ...transport.peers.interface import PeerNetwork
 from ..hosts.interface import Site
 from ..hosts.lag import LagWatch
 from ..hosts.staging import Staging
@@ -50,7 +49,6 @@ class Verdicts:
         site: Site,
         staging: Staging,
         network: PeerNetwork,
-        levels: FeatureLevels,
         transfers: TransferCalls,
         randomness: Randomness,
     ) -> None:
@@ -63,7 +61,7 @@ class Verdicts:
         checker = self.checker = Checker(shared, self._own_vote, self._reports, self._idle)
         self.decider: Decider = Decider(shared, checker)
         self.sequencer: Sequencer = Sequencer(shared, checker)
-        self.gate = ProgramGate(shared, site.directory, levels, self.sequencer)
+        self.gate = ProgramGate(shared, site.directory, self.sequencer)
         self.stalls = StallWatch(shared, checker.survives, transfers, randomness, self.sequencer, self._reports)
         self.compares = program.compares
         loop.listen(MachineMessage, self._heard)
@@ -123,7 +121,7 @@ class Verdicts:
         self._staging.start(self._site, self.checker, older, to_outbox)
 
     async def before_stop(self) -> None:
-        """Otherwise the next release could enqueue something for the last entries, when it replays them."""
+        """Get the last outcomes recorded, or a new release could enqueue more when it replays those entries."""
         now = self._site.loop.event_loop.time
         deadline = now() + RECORD_WAIT_S
         # No event says that a record is committed, and polling for half a second at a stop costs nothing.

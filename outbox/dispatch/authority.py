@@ -1,4 +1,4 @@
-"""A leader's permission to use resources, which is valid for one term (docs/reference/lifecycle.md)."""
+"""A leader's permission to use resources, which is valid for one term (docs/lifecycle.md)."""
 
 from __future__ import annotations
 

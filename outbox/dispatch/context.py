@@ -55,7 +55,6 @@ class EffectsContext:
     retention: Retention
     on_end: OnEndByEffect = field(default_factory=dict)
     """The ``on_end`` of the newest definitions, also of those that wait. It is replaced, and never mutated."""
-    require_level: Callable[[str, int], None]
     runtime: GuardedRuntime
     clock: Clock
     randomness: Randomness

@@ -70,7 +70,6 @@ class EffectsCoordinator(LoopObserver):
         outcomes_awaited: Callable[[], bool],
         retention: Retention,
         foreign_on_end: OnEndByEffect,
-        require_level: Callable[[str, int], None],
         permits: Permits | None = None,
     ) -> None:
         """``holder`` identifies this process, also across restarts. The resources come from :meth:`redefine`."""
@@ -102,7 +101,6 @@ class EffectsCoordinator(LoopObserver):
             pauses=pauses,
             outcomes_awaited=outcomes_awaited,
             retention=retention,
-            require_level=require_level,
             runtime=self.runtime,
             clock=clock,
             randomness=randomness,
@@ -278,7 +276,7 @@ class EffectsCoordinator(LoopObserver):
     def _activation(self, name: str) -> ResourceActivation:
         required = self.managed[name].definition.activation.required
         if session := self._tenure.session(name) if self._tenure else None:
-            return ResourceActivation(session.state.value, session.reloading, required, session.last_error)
+            return ResourceActivation(session.state.value, session.reloading, required, session.redacted_error)
         return ResourceActivation(ActivationState.FOLLOWER.value, False, required, "")
 
     def _status(self, name: str, resource: Resource) -> ResourceStatus:
@@ -293,7 +291,7 @@ class EffectsCoordinator(LoopObserver):
             effects=sorted(managed.definition.effects),
             missing_effects=sorted(missing) or UNSET,
             warning=(session and str(capabilities(resource).status_warning)) or UNSET,
-            **self._activation(name)._asdict(),
+            **self._activation(name)._replace(last_error=session.last_error if session else "")._asdict(),
             token=None if token is None else Token.of(token),
             pending=len(self._machine.pending.get(name, ())),
             scheduled=scheduled,
@@ -335,7 +333,7 @@ class EffectsCoordinator(LoopObserver):
         if command.state is CommandState.IN_DOUBT and not session.last_error:
             return ""  # It waits for an operator or a query, and not for the activation that follows every election.
         if session.state is not ActivationState.ACTIVE:
-            return f"resource {name!r} is {session.state.value}: {session.last_error}".rstrip(": ")
+            return f"resource {name!r} is {session.state.value}: {session.redacted_error}".rstrip(": ")
         if reason := session.unusable.reasons.get(command.effect, ""):
             return f"its effect {command.effect!r} is unusable: {reason}"
         if session.dispatcher.queue.awaits_clearance(command):
@@ -367,11 +365,6 @@ class EffectsCoordinator(LoopObserver):
     def limits(self, name: str) -> Limits | None:
         managed = self.managed.get(name)
         return None if managed is None else managed.definition.dispatch.limits
-
-    def lacks_effect(self, command: CommandRecord) -> bool:
-        """Whether this node defines the command's resource, but not its effect."""
-        managed = self.managed.get(command.resource)
-        return managed is not None and command.effect not in managed.definition.effects
 
     def has_resource(self, name: str) -> bool:
         return name in self.managed

@@ -6,8 +6,9 @@ The replicated state only sees time through entries, so an idle leader has to ap
 from __future__ import annotations
 
 import heapq
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable
 
+from ...base.levels import FORGOTTEN_IDS_LEVEL
 from ...base.logs import get_logger
 from ...base.token import FencingToken
 from ..state.codec import SUSPENDED, TIME_NS_MAX, Expiry, OutboxEntry, Retention, Tick
@@ -67,6 +68,8 @@ class Deadlines:
         in between would then look old, and be forgotten early. So nothing expires by age until a full window after
         the clocks agree. The suspension is in the log, where the next leader finds it.
         """
+        if configured.reuse_after_ns and self._machine.level < FORGOTTEN_IDS_LEVEL:
+            configured = configured._replace(reuse_after_ns=0)  # Older nodes could not read it, and keep no ids anyway.
         if self._retention == configured or not self._node_loop.knows_time():
             # The retention is already right, or the time is not known yet. Once right it stays right, because the
             # clocks' uncertainty never grows within a term.
@@ -80,7 +83,7 @@ class Deadlines:
                 window_ns += SUSPENDED + now_ns
             elif current.window_ns > SUSPENDED + now_ns:
                 window_ns = min(current.window_ns, SUSPENDED + now_ns + window_ns)
-        wanted = self._retention = Retention(window_ns, configured.ended_max)
+        wanted = self._retention = configured._replace(window_ns=window_ns)
         if current != wanted:
             self._propose(wanted)
             if window_ns == SUSPENDED:
@@ -91,8 +94,8 @@ class Deadlines:
         """The earliest not-before time of a command whose expiry waits for the sources to be read, or 0."""
         return self._uncleared[0][0] if self._uncleared else 0
 
-    def pump(self, cluster_time_ns: int, cleared_ns: int, blocked: Collection[str] = ()) -> int:
-        """Propose what is due, except at ``blocked`` resources. Returns the cluster time at which more is due, or 0."""
+    def pump(self, cluster_time_ns: int, cleared_ns: int) -> int:
+        """Propose what is due. Returns the cluster time at which more is due, or 0."""
         if self._proposed:
             return 0  # An entry is in flight. This method is called again when that entry is applied.
         # Take only as many commands as fit in one entry, because a hundred thousand commands may share a deadline.
@@ -111,7 +114,7 @@ class Deadlines:
         if 0 < self.uncleared_ns <= cleared_ns:
             next_ns = cluster_time_ns
         if self._overdue:
-            self._expire(blocked)
+            self._expire()
         forgetting_ns = self._machine.next_forgetting_ns()
         if forgetting_ns and not self._proposed:
             if forgetting_ns > self._machine.cluster_time_ns:
@@ -122,13 +125,13 @@ class Deadlines:
                 next_ns = min(next_ns, forgetting_ns) if next_ns else forgetting_ns
         return next_ns
 
-    def _expire(self, blocked: Collection[str]) -> None:
+    def _expire(self) -> None:
         by_resource: dict[str, list[int]] = {}
         for index, command in list(self._overdue.items()):
             # Stop watching a command that has ended, or whose deadline a redrive has cleared.
             if command.state in AT_REST or not command.deadline_ns:
                 del self._overdue[index]
-            elif command.state in _FREE and command.resource not in blocked:
+            elif command.state in _FREE:
                 by_resource.setdefault(command.resource, []).append(index)
         for resource, indexes in by_resource.items():
             self._propose(Expiry(resource, self._token, indexes[:EXPIRED_AT_ONCE]))

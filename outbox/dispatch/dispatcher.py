@@ -25,7 +25,6 @@ from operator import attrgetter
 from typing import Any
 
 from ...base.errors import FenceError, ResourceUnavailable, StaleLeader
-from ...base.levels import ENQUEUED_LEVEL
 from ...base.logs import get_logger
 from ...base.tracing import has_opentelemetry
 from ..capabilities import Capabilities, capabilities
@@ -44,6 +43,7 @@ from .calls.spans import execute_with_spans
 from .choosing.breaker import Breakers
 from .choosing.queue import DispatchQueue
 from .choosing.rate_limit import RateLimit
+from .choosing.unknown_fields import lacks_field
 from .context import EffectsContext, ManagedResource
 from .gathering import Gathering
 from .health import HealthTracker
@@ -51,6 +51,7 @@ from .in_doubt import PASSED
 from .late_successes import LateSuccess
 from .ledger_check import LedgerCheck
 from .policy import OnDead, began_ns, judge
+from .proposing import propose
 from .repeated_reports import RepeatedReports, judged
 from .restored_lanes import RestoredLanes
 from .shared_entries import SharedEntries
@@ -69,6 +70,7 @@ A batch starts sooner if it is full, or if a client is waiting for an outcome.
 _LOG = get_logger("fencepost.effects")
 _SUCCEEDED, _SUCCESS = AttemptStatus.SUCCEEDED, int(AttemptVerdict.SUCCEEDED)
 _LANE, _TERM, _CANCEL_NS, _WAITS = map(attrgetter, ("lane", "term", "cancel_ns", "waits_for_its_dispatch"))
+_ERROR = attrgetter("error")
 _SKIPPED = AttemptOutcome(AttemptStatus.NOT_ATTEMPTED, b"", "", False)
 
 
@@ -119,8 +121,7 @@ class Dispatcher:
         self._batch_max = dispatch_policy.slow_start
         self._busy_until_ns = 0
         self._paced_until_ns = 0
-        horizons = (dispatch_policy.horizon_ns, capabilities(resource).retry_horizon_ns)
-        self.retry_horizon_ns: int = min(filter(None, horizons), default=0)
+        self.retry_horizon_ns = managed.definition.horizon_ns
         self.rate = RateLimit(dispatch_policy, self._cluster_time_ns())
         self.breakers = Breakers(self._policy)
         self.health = HealthTracker(resource.name, self._cluster_time_ns())
@@ -164,7 +165,7 @@ class Dispatcher:
 
     def _revoked(self, _: None, error: BaseException | None) -> None:
         if error is not None and self._executing:
-            _LOG.warning("effects_not_cancelled", resource=self._resource.name, error=text_of(error))
+            _LOG.warning("effects_not_cancelled", resource=self._resource.name, error=error)
 
     def take_over(self, previous: Dispatcher) -> None:
         """After a reload, keep what the previous dispatcher has learned about the target, but not its queue."""
@@ -239,7 +240,7 @@ class Dispatcher:
         machine = self._context.machine
         if machine.cancelling and any(is_being_cancelled(machine, each) for each in commands):
             return True
-        if not (cancelled := machine.unplaced.cancellations) or machine.level < ENQUEUED_LEVEL:
+        if not (cancelled := machine.unplaced.cancellations):
             return False
         return any(each.operation_id in cancelled for each in commands)
 
@@ -326,8 +327,7 @@ class Dispatcher:
                 outcome = await diagnose(resource, batch.attempts, error)
                 if outcome is None:
                     raise
-                batch.crashed = True
-                _LOG.warning("effect batch failed", resource=resource.name, error=text_of(error), commands=1)
+                _LOG.warning("effect batch failed", resource=resource.name, error=error, commands=1)
                 return [outcome]
 
         def completed(outcomes: list[AttemptOutcome] | None, error: BaseException | None) -> None:
@@ -361,8 +361,7 @@ class Dispatcher:
         guarantee = self._resource.guarantee
         if command.cancel_ns:
             return "asked to be cancelled, and an attempt may have been applied"
-        if command.lost_attempts >= self._policy.of(command.effect).lost_max:
-            # The leader was lost during many attempts of this command, so the command may be what crashes leaders.
+        if self._policy.of(command.effect).crashes_leaders(command):
             return "too many attempts were lost with their leader; it may have been applied"
         if guarantee is Guarantee.NAKED:
             return "an attempt may have been applied, and the resource would not recognise a repeat"
@@ -411,19 +410,21 @@ class Dispatcher:
             self._context.loop.call_soon_threadsafe(report, self._resource.name, self._authority.token, [success])
 
     def _observe(self, batch: Batch, error: BaseException | None, now: int) -> None:
-        self.breakers.ended(batch.commands, batch.outcomes, now, naked=self._resource.guarantee is Guarantee.NAKED)
-        if text := self.health.record(batch.commands, batch.outcomes, now):
+        outcomes = batch.outcomes
+        if any(map(_ERROR, outcomes)):  # An unknown field says nothing about the target, and must delay no others.
+            outcomes = [_SKIPPED if lacks_field(each) else each for each in outcomes]
+        self.breakers.ended(batch.commands, outcomes, now, naked=self._resource.guarantee is Guarantee.NAKED)
+        if text := self.health.record(batch.commands, outcomes, now):
             remedy = getattr(error, "next_step", "") or capabilities(self._resource).remedy(text)
             if remedy:
-                self.health.note_error(text, storable(str(remedy)), now)
+                self.health.advise(storable(str(remedy)))
 
     def _outcome_of(self, batch: Batch, error: BaseException) -> AttemptOutcome:
         """What an exception from ``execute`` means for each attempt of the batch."""
         guarantee, text = self._resource.guarantee, text_of(error)
-        _LOG.warning("effect batch failed", resource=self._resource.name, error=text, commands=len(batch.attempts))
+        _LOG.warning("effect batch failed", resource=self._resource.name, error=error, commands=len(batch.attempts))
         outage = isinstance(error, OUTAGES)
         blamed = not isinstance(error, FenceError) and self.breakers.blames(batch.commands, outage=outage)
-        batch.crashed = not outage
         if is_definite(error):
             status = AttemptStatus.RETRY if blamed else AttemptStatus.NOT_ATTEMPTED
         elif blamed or guarantee is Guarantee.NAKED or (guarantee is Guarantee.KEYED and outage):
@@ -445,7 +446,10 @@ class Dispatcher:
             self._end(batch)
             self.late(batch)
             return
-        refusal_tells = capabilities(self._resource).refusal_is_definite and not batch.raised
+        if self._reports.is_restored and (marks := self._reports.resubmitted(batch)):
+            self._dispatches.flush()  # A mark counts only for a command that is dispatched.
+            propose(self._proposer, Outcome(self._resource.name, self._authority.token, marks))
+        refusal_is_definite = capabilities(self._resource).refusal_is_definite and not batch.raised
         rows: list[Any] = [
             (command.index, attempt.number, _SUCCESS, outcome.result, "", 0)
             if outcome.status == _SUCCEEDED
@@ -459,10 +463,10 @@ class Dispatcher:
                 randomness=self._context.randomness,
                 suspended=self._suspended,
                 no_response=batch.no_response,
-                refusal_tells=refusal_tells and not predates_guarantee(self._context.machine, command),
+                refusal_is_definite=refusal_is_definite and not predates_guarantee(self._context.machine, command),
                 doubt=batch.doubts.get(command.index, Doubt.NONE),
-                level=self._context.machine.level,
-                horizon_ns=0 if batch.crashed else self.retry_horizon_ns,
+                horizon_ns=self.retry_horizon_ns,
+                run=self._context.machine.runs.get(command.index),
             )
             for command, attempt, outcome in zip(batch.commands, batch.attempts, batch.outcomes, strict=True)
         ]
@@ -560,7 +564,13 @@ class Dispatcher:
             callback()
         if self._cancelling or self._context.unanswered:
             self._forget([command for command in batch.commands if command.state in TERMINAL])
+        unknown, unparked = self.queue.unknown_fields, []
+        if unknown or any(map(_ERROR, batch.outcomes)):
+            unparked = unknown.attempted(
+                batch.commands, batch.outcomes, needs_scout=capabilities(self._resource)._has_workers
+            )
         self.queue.release(batch.commands, lanes_released=batch.released)
+        self.queue.unpark(unparked)
 
     def _forget(self, ended: Sequence[CommandRecord]) -> None:
         for command in ended:

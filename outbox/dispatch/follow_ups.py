@@ -6,12 +6,9 @@ What a state machine has enqueued waits in the same queue.
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import suppress
 
-from ...base.errors import FencepostError, NotLeader
-from ...base.levels import ENQUEUED_LEVEL, FOLLOW_UPS_LEVEL, IN_LANE_LEVEL, LINKED_FOLLOW_UPS_LEVEL
 from ...base.token import FencingToken
-from ..state.codec import Cancel, Definitions, Enqueue, Enqueued, OutboxEntry, Place
+from ..state.codec import Cancel, Definitions, Enqueued, OutboxEntry, Place
 from ..state.follow_ups import enqueue_entry
 from ..state.on_end import MACHINE, OnEnd, OnEndByEffect, OnEndInLane, rows_of
 from ..state.operator_requests import BY_ENTRY
@@ -26,8 +23,6 @@ ENQUEUED_BYTES_MAX = 1 << 20
 
 The request and the result of each must be parsed, which blocks the leader's loop.
 """
-
-UPGRADE = "fencepost cluster upgrade"
 
 
 class FollowUps:
@@ -44,13 +39,6 @@ class FollowUps:
         self._source: OnEndByEffect | None = None
         """This node's configured definitions at the time of the last recording, kept in order to notice a reload."""
         self._enqueuing = False
-        self.blocked: dict[str, str] = {}
-        """The resources for whose ``on_end`` the feature level is too low, each with the reason.
-
-        Their commands must not end yet, because their follow-ups would be missing or out of order.
-        """
-        self.level_is_rising = False
-        """Whether the cluster is new and raises its level by itself, so that ``blocked`` needs no operator."""
 
     @property
     def is_current(self) -> bool:
@@ -64,21 +52,6 @@ class FollowUps:
         they were proposed, so the definitions then apply to that command.
         """
         machine, wanted = self._context.machine, self._context.on_end
-        self.blocked = {}
-        for (resource, _), on_end in wanted.items():
-            setting, level = (
-                ("on_end_in_lane", IN_LANE_LEVEL) if isinstance(on_end, OnEndInLane) else ("on_end", FOLLOW_UPS_LEVEL)
-            )
-            if machine.level < level:
-                self.blocked[resource] = f"has an effect with {setting}, which needs feature level {level}"
-                # If the cluster is new and has not chosen its feature level yet, this call makes it raise the level.
-                try:
-                    self._context.require_level(setting, level)
-                except FencepostError as error:
-                    self.level_is_rising = isinstance(error, NotLeader)
-        if self.blocked and machine.level < FOLLOW_UPS_LEVEL:
-            self._not_recorded()
-            return
         current = machine.on_end if self._recorded is None else self._recorded
         restored = self._recorded is None and machine.incarnation != self._incarnation
         # Keep the recorded definitions of effects that this node lacks, because this node can still cancel or expire
@@ -90,8 +63,6 @@ class FollowUps:
             (name, effect): on_end for (name, effect), on_end in current.items() if effect not in settled.get(name, ())
         }
         self._source, wanted = wanted, {**kept, **wanted}
-        if self.blocked:  # Calls that are still running must get their follow-ups, if only without a shared lane.
-            self._source, wanted = None, {key: OnEnd(*each[:3]) for key, each in wanted.items()}
         if wanted != current or (wanted and restored):
             entry = Definitions(self._incarnation, rows_of(wanted, OnEnd), rows_of(wanted, OnEndInLane))
             propose(self._context.node_loop, entry, failed=self._not_recorded)
@@ -111,12 +82,8 @@ class FollowUps:
             if isinstance(each, FollowUp):
                 if each.time_ns >= unkept_ns and each.resource != MACHINE:
                     break
-                entries.append(enqueue_entry(each) if machine.level >= LINKED_FOLLOW_UPS_LEVEL else Enqueue())
+                entries.append(enqueue_entry(each))
                 size += len(each.request) + len(each.result)
-            elif machine.level < ENQUEUED_LEVEL:
-                with suppress(FencepostError):  # Health reports it, unless this makes a new cluster raise its level.
-                    self._context.require_level("enqueuing in apply", ENQUEUED_LEVEL)
-                break
             elif each.cancels and entries and self._is_inherited(machine.index_queue.get(each.id)):
                 break  # The command may have run before a restore, and can be marked only once it has its index.
             else:

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from ...base.logs import get_logger
+from ...base.redaction import code_in
 from ...base.units import SECOND
 from ...base.values import suggested
 from ..health.facts import CallFacts
@@ -53,7 +54,7 @@ class HealthTracker:
         self._has_new_failure = False
         self._turned_away: dict[str, CommandRecord] = {}
         self._keep_error_until_ns = 0
-        self.last_error = self._remedy = ""
+        self.last_error = self._redacted = self._remedy = ""
         self._error_ns: int | None = None
 
     def record(self, commands: Sequence[CommandRecord], outcomes: Sequence[AttemptOutcome], now_ns: int) -> str:
@@ -83,7 +84,10 @@ class HealthTracker:
                     self._keep_error_until_ns = now_ns + RECENT_S * SECOND
                 if transient or now_ns >= self._keep_error_until_ns or self._rejections >= REJECTIONS_IN_A_ROW:
                     error = storable(outcome.error)
-                    self.note_error(error, suggested("command show", command.operation_id), now_ns)
+                    name = command.operation_id
+                    self.note_error(
+                        error, f"{name!r} has an error: {code_in(error)}", suggested("command show", name), now_ns
+                    )
         if succeeded:
             self._rejections = 0
         return error
@@ -100,13 +104,19 @@ class HealthTracker:
         self._seconds[-1].attempts += attempts
         self._seconds[-1].errors += errors
 
-    def note_error(self, error: str, remedy: str, now_ns: int) -> None:
-        self.last_error, self._remedy, self._error_ns, self._checked_ns = error, remedy, now_ns, now_ns
+    def note_error(self, error: str, redacted: str, remedy: str, now_ns: int) -> None:
+        """The status shows ``error``. Findings and the log get ``redacted``."""
+        self.last_error, self._redacted, self._remedy = error, redacted, remedy
+        self._error_ns = self._checked_ns = now_ns
+
+    def advise(self, remedy: str) -> None:
+        """Replace the remedy for the last error."""
+        self._remedy = remedy
 
     def facts(self, now_ns: int) -> CallFacts:
         recent = [each for each in self._seconds if each.number > now_ns // SECOND - RECENT_S]
         return CallFacts(
-            last_error=Cause(self.last_error, self._remedy),
+            last_error=Cause(self._redacted, self._remedy),
             attempts=sum(each.attempts for each in recent),
             transient_failures=sum(each.transient for each in recent),
             rejections_in_a_row=0 if self._is_stale(now_ns) else self._rejections,
@@ -120,8 +130,9 @@ class HealthTracker:
         """Take the state and its reason from the node's findings."""
         finding = deciding(findings, self._subject, self._name)
         state = finding.state if finding else HealthState.OK
-        if finding and state is not HealthState.PAUSED and finding.message != self.last_error:
-            self.last_error, self._remedy, self._error_ns = finding.message, finding.remedy, now_ns
+        if finding and state is not HealthState.PAUSED and finding.message != self._redacted:
+            self.last_error = self._redacted = finding.message
+            self._remedy, self._error_ns = finding.remedy, now_ns
         self._has_new_failure = False
         self._from_calls = finding is None or finding.cause == "errors"
         if state is not self.state:
@@ -131,7 +142,7 @@ class HealthTracker:
             if state in (HealthState.OK, HealthState.PAUSED):
                 _LOG.info(event, **fields)
             else:
-                _LOG.warning(event, **fields, error=self.last_error, next_step=self._remedy)
+                _LOG.warning(event, **fields, error=self._redacted, next_step=self._remedy)
 
     def _is_stale(self, now_ns: int) -> bool:
         return now_ns - self._checked_ns > WINDOW_S * SECOND

@@ -10,14 +10,14 @@ from functools import partial
 from ...base.errors import FenceError
 from ...base.logs import get_logger
 from ..capabilities import capabilities
-from ..resource import QUERY_FAILED, Answered, Found, QueryableResource, is_queryable
+from ..resource import QUERY_FAILED, QueryableResource, QueryResult, QueryStatus, is_queryable
 from ..state.codec import Resolve
 from ..state.command_state import CommandState
 from ..state.record import CommandRecord
 from ..state.transitions import Ruling
 from ..state.uncertainty import predates_guarantee
 from .authority import Authority
-from .calls.batch import attempt_of, checked_answer, text_of
+from .calls.batch import attempt_of, checked_answer
 from .calls.timeouts import ANSWER_TIMEOUT_S, bounded
 from .context import EffectsContext, ManagedResource
 from .ledger_check import LedgerCheck
@@ -80,7 +80,7 @@ class InDoubtResolver:
             self._next()
 
     def ask(
-        self, command: CommandRecord, heard: Callable[[Answered | None], None], within_s: float = ANSWER_TIMEOUT_S
+        self, command: CommandRecord, heard: Callable[[QueryResult | None], None], within_s: float = ANSWER_TIMEOUT_S
     ) -> None:
         """Ask the resource whether one command was applied, and pass the result to ``heard``. Requires ``can_ask``.
 
@@ -92,25 +92,23 @@ class InDoubtResolver:
         token, holder = self._authority.token, self._authority.holder
         unanswered, ruled_out = command.index in self._context.unanswered, False
 
-        def answered(answer: Answered | None, error: BaseException | None) -> None:
+        def answered(answer: QueryResult | None, error: BaseException | None) -> None:
             if error is not None or answer is QUERY_FAILED:
                 self._ledger.query_failed()
-            elif answer and answer.found is Found.UNKNOWN and self._is_unusable(command.effect):
+            elif answer and answer.found is QueryStatus.UNKNOWN and self._is_unusable(command.effect):
                 # The effect may be unusable because its query is broken. Treat this as a failed query, so that the
                 # resource is asked again after a repair.
                 answer = QUERY_FAILED
             if error is not None:
-                _LOG.warning(
-                    "query_failed", resource=resource.name, operation=attempt.operation_id, error=text_of(error)
-                )
+                _LOG.warning("query_failed", resource=resource.name, operation=attempt.operation_id, error=error)
             tells = self._absence_tells(resource, command, attempt.number if ruled_out else 0)
-            if answer is not None and answer.found is Found.NOT_APPLIED and not tells:
-                answer = Answered(Found.UNKNOWN)
+            if answer is not None and answer.found is QueryStatus.NOT_APPLIED and not tells:
+                answer = QueryResult(QueryStatus.UNKNOWN)
             heard(None if error is not None or answer is QUERY_FAILED or self._authority.revoked else answer)
             if isinstance(error, FenceError):
                 self._on_trouble(error)
 
-        async def query() -> Answered:
+        async def query() -> QueryResult:
             nonlocal ruled_out
             # Queries run one at a time, so a hung query would block all the others.
             async with bounded(within_s, f"resource {resource.name!r} to a query"):
@@ -145,13 +143,14 @@ class InDoubtResolver:
                 self._asked = command
                 self.ask(command, partial(self._heard, command, command.attempt))
 
-    def _heard(self, command: CommandRecord, attempt: int, answer: Answered | None) -> None:
+    def _heard(self, command: CommandRecord, attempt: int, answer: QueryResult | None) -> None:
         self._asked = None
         if timer := self._repeats.pop(command.index, None):
             timer.cancel()
         finding = None if answer is None or command.state is not _IN_DOUBT else self._finding(command, answer)
         if answer is not None and finding is not None:
-            note = PASSED if command.error == PASSED and finding is Ruling.NOT_DONE else "asked by its leader"
+            # A dead letter's error must say why it was given up, for example because it may be crashing its leaders.
+            note = command.error if finding is Ruling.NOT_DONE else "asked by its leader"
             entry = Resolve(command.operation_id, finding, attempt, self._authority.token, answer.result, note)
             propose(self._context.node_loop, entry)
         elif answer is None:
@@ -165,12 +164,15 @@ class InDoubtResolver:
         self._repeats.pop(command.index, None)
         self.consider((command,))
 
-    def _finding(self, command: CommandRecord, answer: Answered) -> Ruling | None:
-        if answer.found is not Found.NOT_APPLIED:
-            return Ruling.DONE if answer.found is Found.APPLIED else None
-        policy = self._managed.definition.retry.of(command.effect)
-        if command.lost_attempts >= policy.lost_max:
-            return Ruling.NOT_DONE  # The command may be crashing its leaders, so do not retry it.
+    def _finding(self, command: CommandRecord, answer: QueryResult) -> Ruling | None:
+        if answer.found is not QueryStatus.NOT_APPLIED:
+            return Ruling.DONE if answer.found is QueryStatus.APPLIED else None
+        definition, now_ns = self._managed.definition, self._context.node_loop.cluster_time_ns()
+        policy = definition.retry.of(command.effect)
+        if policy.crashes_leaders(command):
+            return Ruling.NOT_DONE
         # Lost calls have used up its attempts, perhaps because it crashes its workers.
-        exhausted = command.index in self._context.unanswered and policy.exhausted(command, 0, 0)
+        exhausted = command.index in self._context.unanswered and policy.exhausted(
+            command, now_ns, definition.horizon_ns
+        )
         return Ruling.NOT_DONE if (exhausted or command.error == PASSED) and not command.cancel_ns else Ruling.ABSENT

@@ -10,7 +10,6 @@ from collections.abc import Sequence
 from functools import partial
 from typing import NamedTuple
 
-from ...base.levels import CONTRADICTIONS_LEVEL
 from ...base.logs import get_logger
 from ...base.token import FencingToken
 from ...base.values import suggested
@@ -78,7 +77,7 @@ class LateSuccesses:
                 _LOG.error("late_success_contradicts_ending", resource=resource, operation=name, next_step=step)
             # Report the success even if it contradicts nothing yet. An operator's resolution may be in the log and not
             # applied, so only the state machine can decide whether there is a contradiction.
-            if (is_news or is_contradiction) and self._machine.level >= CONTRADICTIONS_LEVEL:
+            if is_news or is_contradiction:
                 reports.append(LateRow(name, position, attempt.number, result[:RESULT_BYTES_NOTED]))
         entries: list[OutboxEntry] = [Outcome(resource, token, part) for part in in_parts(outcomes) if part]
         entries += [Late(reports[first : first + NAMED_AT_ONCE]) for first in range(0, len(reports), NAMED_AT_ONCE)]

@@ -23,7 +23,7 @@ from typing import Any, TypeVar
 from ...base.logs import get_logger
 from ...base.units import SECOND
 from ..capabilities import Occupied, Success, capabilities
-from ..resource import Found, Resource
+from ..resource import QueryStatus, Resource
 from ..state.codec import TIME_NS_MAX, Losses
 from ..state.command_state import CommandState
 from ..state.corrections import is_resolved_by_operator
@@ -219,8 +219,10 @@ class LedgerCheck:
         for page in _filled(self._successes()):
             answers = yield from self._look_up(page, probe=is_first)
             lost = self._proven_lost(page, answers, unproven)
-            sample = sample or [each for each, found in zip(page, answers, strict=True) if found is Found.APPLIED][:1]
-            whole, has_lost = 0 if Found.NOT_APPLIED in answers else whole + len(page), has_lost or bool(lost)
+            sample = (
+                sample or [each for each, found in zip(page, answers, strict=True) if found is QueryStatus.APPLIED][:1]
+            )
+            whole, has_lost = 0 if QueryStatus.NOT_APPLIED in answers else whole + len(page), has_lost or bool(lost)
             if is_first:
                 self._answered_ns, is_first = self._context.node_loop.cluster_time_ns(), False
                 self._error, self._is_reported = None, False
@@ -269,7 +271,7 @@ class LedgerCheck:
                 machine.commands[each.operation_id] for each in losses if (each.lost, each.name, each.status) == wanted
             ]
             answers = yield from self._look_up(page)
-            back = [each for each, found in zip(page, answers, strict=True) if found is Found.APPLIED]
+            back = [each for each, found in zip(page, answers, strict=True) if found is QueryStatus.APPLIED]
             yield from self._record(LossStatus.FOUND, back)
 
     def _successes(self) -> Iterator[list[CommandRecord]]:
@@ -284,7 +286,7 @@ class LedgerCheck:
                 return
 
     def _proven_lost(
-        self, page: list[CommandRecord], answers: list[Found], unproven: list[CommandRecord]
+        self, page: list[CommandRecord], answers: list[QueryStatus], unproven: list[CommandRecord]
     ) -> list[CommandRecord]:
         """The missing successes that cannot have been pruned. ``unproven`` carries the others to the next page.
 
@@ -294,15 +296,15 @@ class LedgerCheck:
         lost = list[CommandRecord]()
         for command, found in zip(page, answers, strict=True):
             incarnation = _incarnation(command)
-            if found is Found.NOT_APPLIED:
+            if found is QueryStatus.NOT_APPLIED:
                 (lost if incarnation == self._authority.token.incarnation else unproven).append(command)
-            elif found is Found.APPLIED and unproven:
+            elif found is QueryStatus.APPLIED and unproven:
                 same = [each for each in unproven if _incarnation(each) == incarnation]
                 lost += [each for each in same if each.lane_position > command.lane_position]
                 unproven[:] = [each for each in same if each.lane_position < command.lane_position]
         return lost
 
-    def _look_up(self, commands: list[CommandRecord], *, probe: bool = False) -> _Steps[list[Found]]:
+    def _look_up(self, commands: list[CommandRecord], *, probe: bool = False) -> _Steps[list[QueryStatus]]:
         successes = [Success(each.operation_id, each.lane, _incarnation(each), each.lane_position) for each in commands]
         look_up = partial(capabilities(self._resource)._look_up_successes, successes, self.server)
         return (yield self._asking(look_up) if commands or probe else self._next_turn) or []

@@ -7,8 +7,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 
 from ...base.backoff import backoff
-from ...base.levels import REJECTION_LEVEL
-from ...raft.core.level import SUPPORTED_LEVEL
+from ...base.units import SECOND
 from ...raft.ports import Randomness
 from ..resource import AttemptOutcome, AttemptStatus, Guarantee
 from ..state.backlog_limits import Limits
@@ -17,11 +16,19 @@ from ..state.command_state import CommandState
 from ..state.follow_ups import DROPPED
 from ..state.record import CommandRecord
 from ..state.revival import STORED_ANSWER
+from ..state.runs import Run, has_kept_its_place, run_index
 from ..state.transitions import AttemptVerdict
 from ..state.uncertainty import UNRECORDED, Doubt
 from .calls.batch import storable
+from .choosing.interruptions import WORKERS_LOST_MAX, leaders_lost, workers_lost
 
+RETRY_NS = 23 * 3600 * SECOND
+"""How long a command is retried if neither its policy nor its resource sets a limit."""
 DEFAULT_ATTEMPTS = 10
+"""A command gets this many attempts even after that time, which may have passed during a pause or an outage."""
+
+SUPERSEDED = "LANE_SUPERSEDED"
+"""Part of a ledger's refusal of a command whose lane has applied a later one."""
 
 OVERTAKEN = AttemptOutcome(AttemptStatus.NOT_ATTEMPTED, b"", "", False)
 """The outcome of a follow-up that is dropped (see ``repeated_reports``). :func:`judge` checks for it by identity."""
@@ -35,6 +42,7 @@ class RetryPolicy:
     """After this many failures a command becomes dead, or goes in doubt if its last attempt got no answer.
 
     With None, a command is retried until it has had :data:`DEFAULT_ATTEMPTS` attempts and its horizon has passed.
+    If its resource has no horizon, :data:`RETRY_NS` takes that place.
     """
     backoff_ns: int = 100_000_000
     backoff_max_ns: int = 30_000_000_000
@@ -46,15 +54,30 @@ class RetryPolicy:
     def of(self, effect: str) -> RetryPolicy:
         return self.by_effect.get(effect, self)
 
-    def exhausted(self, command: CommandRecord, cluster_time_ns: int, horizon_ns: int) -> str:
-        """Describes the limit that one more failure would reach. Empty if the command may still be retried."""
+    def crashes_leaders(self, command: CommandRecord) -> bool:
+        """Whether the leader was lost during so many attempts that the command may be the cause.
+
+        Half of the losses must be recent. A command that fails for hours also meets ordinary failovers.
+        """
+        return command.lost_attempts >= self.lost_max and leaders_lost(command) >= self.lost_max // 2
+
+    def exhausted(
+        self, command: CommandRecord, cluster_time_ns: int, horizon_ns: int, error: str = "", run: Run | None = None
+    ) -> str:
+        """Describes the limit that one more failure, with ``error``, would reach. Empty if the command may be retried.
+
+        ``run`` has the time of the first attempt, if that is no longer in the command's history.
+        """
+        if workers_lost(command, error) >= WORKERS_LOST_MAX:
+            return f"it has lost its worker {WORKERS_LOST_MAX} times, and may be the cause"
         limit = DEFAULT_ATTEMPTS if self.max_attempts is None else self.max_attempts
         if command.failures + 1 < limit:
             return ""
-        if self.max_attempts is not None or not horizon_ns:
+        if self.max_attempts is not None:
             return f"the limit is {limit} failed attempts"
-        passed = cluster_time_ns - began_ns(command) >= horizon_ns
-        return f"the horizon of {horizon_ns / 1e9:g} s has passed" if passed else ""
+        if cluster_time_ns - (run.attempts[0] if run else began_ns(command)) < (horizon_ns or RETRY_NS):
+            return ""
+        return f"the horizon of {(horizon_ns or RETRY_NS) / 1e9:g} s has passed"
 
     def pause_ns(self, failures: int, randomness: Randomness) -> int:
         return randomness.between(0, backoff(self.backoff_ns, self.backoff_max_ns, failures))
@@ -81,7 +104,7 @@ class DispatchPolicy:
     horizon_ns: int = 0
     """A possibly applied command goes in doubt this long after its first attempt, because the resource may have
     forgotten its idempotency key. 0: no limit."""
-    on_dead: OnDead = OnDead.CONTINUE
+    on_dead: OnDead = OnDead.BLOCK
     interval_ns: int = 0
     """The rate limit, as the mean time between two attempts; 0 for none."""
     burst: int = 1
@@ -111,16 +134,16 @@ def began_ns(command: CommandRecord) -> int:
 
     Attempts before a redrive do not matter, because they are known not to have been applied.
     """
-    rows = command.history
-    if any(row.note == UNRECORDED and row.index > command.lane_position for row in rows):
-        if command.not_before_ns and command.lane_position == command.index:
+    rows, start = command.history, run_index(command)
+    if any(row.note == UNRECORDED and row.index > start for row in rows):
+        if command.not_before_ns and start == command.index:
             return command.not_before_ns  # A row that a source has kept was due before it entered this log.
-        redriven_ns = max((row.time_ns for row in rows if row.index == command.lane_position), default=0)
+        redriven_ns = max((row.time_ns for row in rows if row.index == start), default=0)
         return max(command.submitted_ns, command.not_before_ns, redriven_ns)
-    if command.lane_position != command.index:
-        rows = [row for row in rows if row.index >= command.lane_position]
+    if start != command.index:
+        rows = [row for row in rows if row.index >= start]
         # The rows of the redrive and its first attempts may have been trimmed from a long history.
-        if not rows or rows[0].index != command.lane_position:
+        if not rows or rows[0].index != start:
             return command.submitted_ns
         begun = (row.time_ns for row in rows if row.state == CommandState.DISPATCHED)
         return min(begun, default=rows[0].time_ns)
@@ -147,17 +170,17 @@ def judge(
     randomness: Randomness,
     suspended: bool = False,
     no_response: bool = False,
-    refusal_tells: bool = True,
+    refusal_is_definite: bool = True,
     horizon_ns: int = 0,
     doubt: Doubt = Doubt.NONE,
-    level: int = SUPPORTED_LEVEL,
+    run: Run | None = None,
 ) -> OutcomeRow:
     """The outcome row for one attempt (docs/lifecycle.md).
 
     ``suspended``: dispatch waits for a new claim, so no backoff is needed.
     ``no_response``: this attempt may have been applied despite this outcome, and the resource would recognise a repeat.
-    ``refusal_tells``: a fenced resource's refusal proves that no earlier attempt was applied.
-    ``horizon_ns``: how long to retry if the policy sets no limit.
+    ``refusal_is_definite``: a fenced resource's refusal proves that no earlier attempt was applied.
+    ``horizon_ns``: how long to retry if the policy sets no limit; 0 for the default.
     ``doubt``: whether the command may have been applied before this attempt.
     """
     status, result, error, replayed, pause_ns = outcome
@@ -169,7 +192,7 @@ def judge(
     verdict = AttemptVerdict.RETRY
     # A refusal proves that no earlier attempt was applied only if it comes from a fenced resource, or is the resource's
     # answer for the operation id.
-    tells = replayed or outcome.final or (refusal_tells and guarantee is Guarantee.FENCED)
+    tells = replayed or outcome.final or (refusal_is_definite and guarantee is Guarantee.FENCED)
     doubtful = (doubt or no_response) and not tells
     if doubt is Doubt.EARLIER_LEADER and not (tells and status == AttemptStatus.RETRY):
         # The log stops showing this doubt once this leader has made an attempt, so the outcome must carry it on.
@@ -178,15 +201,19 @@ def judge(
         verdict = AttemptVerdict.NO_RESPONSE if no_response else AttemptVerdict.NOT_ATTEMPTED
     elif status == AttemptStatus.FAILED:
         verdict = AttemptVerdict.IN_DOUBT if doubtful else AttemptVerdict.FAILED
-        if (replayed or outcome.final) and level >= REJECTION_LEVEL:
+        if replayed or outcome.final:
             verdict = AttemptVerdict.REJECTED
         error += STORED_ANSWER if replayed else ""
+        if SUPERSEDED in error and not doubtful and has_kept_its_place(command):
+            # Its lane had gone on under another ``on_dead``. A failure would be final, but a dead letter can be
+            # redriven once more, to the end of the lane.
+            verdict = AttemptVerdict.DEAD
     elif status == AttemptStatus.DOUBT:
         verdict = AttemptVerdict.IN_DOUBT
     elif status == AttemptStatus.UNKNOWN and guarantee is Guarantee.NAKED:
         # The resource does not deduplicate, so a retry could apply the command twice.
         verdict = AttemptVerdict.IN_DOUBT
-    elif limit := policy.exhausted(command, cluster_time_ns, horizon_ns):
+    elif limit := policy.exhausted(command, cluster_time_ns, horizon_ns, error, run):
         # If an unanswered attempt may have been applied, the command goes in doubt. Reporting it as dead would invite
         # the client to submit it again under a new id.
         verdict = AttemptVerdict.IN_DOUBT if status == AttemptStatus.UNKNOWN or doubtful else AttemptVerdict.DEAD

@@ -1,6 +1,7 @@
 """Prunes a resource's deduplication rows.
 
-A command that the cluster remembers may be attempted again, so its row stays until the cluster has forgotten it.
+A command that the cluster remembers may be attempted again, so its row stays until the cluster has forgotten it, and
+for as long afterwards as a restore may bring it back.
 """
 
 from __future__ import annotations
@@ -11,8 +12,8 @@ from dataclasses import dataclass
 from ...base.errors import FenceError
 from ...base.logs import get_logger
 from ..resource import PrunableResource, is_prunable
+from ..state.retention import prunable_below
 from .authority import Authority
-from .calls.batch import text_of
 from .context import EffectsContext, ManagedResource
 
 _LOG = get_logger("fencepost.effects")
@@ -51,8 +52,9 @@ class Pruner:
             return
         if not self._is_active() or not self._authority.valid():
             return
-        below = self._context.gate.prunable(self._context.machine.remembers_from())
-        self._due_at = self._context.machine.forgotten + ROUND
+        machine = self._context.machine
+        below = self._context.gate.prunable(prunable_below(machine, machine.remembers_from()))
+        self._due_at = machine.forgotten + ROUND
         if below > self._below:
             self._below = below
             self._forget(self._resource, below)
@@ -70,7 +72,7 @@ class Pruner:
             if error is not None:
                 # Reset the progress, so that the next round also covers the rows that this round failed to delete.
                 self._below = 0
-                _LOG.warning("pruning_failed", resource=resource.name, below=below, error=text_of(error))
+                _LOG.warning("pruning_failed", resource=resource.name, below=below, error=error)
                 if isinstance(error, FenceError):
                     self._on_trouble(error)
             elif more and not authority.revoked and self._is_active():

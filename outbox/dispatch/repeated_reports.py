@@ -16,20 +16,20 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from ...base.levels import REPLACEMENT_LEVEL
 from ...base.token import FIRST_INCARNATION, FencingToken
 from ..capabilities import Success, capabilities
-from ..resource import AttemptOutcome, AttemptStatus, FinalRejection, Found, Guarantee, Resource
-from ..state.codec import OMITTED_RESULT
+from ..resource import AttemptOutcome, AttemptStatus, FinalRejection, Guarantee, QueryStatus, Resource
+from ..state.codec import OMITTED_RESULT, OutcomeRow
 from ..state.command_state import CommandState
 from ..state.follow_up_ids import is_stable_id, stable_id, times_entered
 from ..state.follow_ups import follow_ups_of, origin_of
 from ..state.on_end import is_follow_up_id
-from ..state.operation_id import believed_time_ns
 from ..state.record import AT_REST, CommandRecord, HistoryRow
-from ..state.replacement import replacement_ids
+from ..state.replacement import may_have_been_replaced, replacement_ids
 from ..state.revival import ID_REFUSED, replaced_note
+from ..state.transitions import AttemptVerdict
 from ..state.uncertainty import UNRECORDED, incarnation_start
+from .calls.batch import Batch
 from .calls.timeouts import ANSWER_TIMEOUT_S, bounded
 from .context import EffectsContext
 from .policy import OVERTAKEN, began_ns
@@ -53,13 +53,29 @@ class RepeatedReports:
     def __init__(self, context: EffectsContext, resource: Resource, token: FencingToken) -> None:
         self._context, self._machine, self._resource = context, context.machine, resource
         self.is_restored = token.incarnation > FIRST_INCARNATION
-        self._restored_ns = incarnation_start(self._machine, *token, context.node_loop.cluster_time_ns()).time_ns
+        self._start = incarnation_start(self._machine, *token, context.node_loop.cluster_time_ns())
 
-    def _first_command(self, command: CommandRecord) -> CommandRecord:
-        """The earliest remembered command of the chain of follow-ups that leads to this one."""
+    def _first_with_unknown_past(self, command: CommandRecord) -> CommandRecord | None:
+        """The earliest command that may have ended in the lost time, in the chain that leads to this follow-up."""
+        first = None
         while (origin := self._machine.commands.get(origin_of(command) or "")) and origin.index < command.index:
-            command = origin
-        return command
+            command, first = origin, origin if _has_unknown_past(origin) else first
+        return first
+
+    def resubmitted(self, batch: Batch) -> list[OutcomeRow]:
+        """The rows that mark the commands whose resource has had them before, although this log has sent them once.
+
+        Such a command has ended in the lost time too, so its follow-ups may have run.
+        """
+        return [
+            OutcomeRow(command.index, attempt.number, AttemptVerdict.NO_RESPONSE, b"", UNRECORDED, 0)
+            for command, attempt, outcome in zip(batch.commands, batch.attempts, batch.outcomes, strict=True)
+            if outcome.replayed
+            and outcome.status == AttemptStatus.SUCCEEDED
+            and not (command.index in batch.doubts or command.cancel_ns)
+            and (command.resource, command.effect) in self._machine.on_end
+            and self._start.may_have_lost(command.operation_id, command.submitted_ns)
+        ]
 
     def successors(self, commands: Sequence[CommandRecord]) -> dict[str, list[str]]:
         """For each command that may have been overtaken, the ids of the later endings or of the replacements."""
@@ -71,16 +87,12 @@ class RepeatedReports:
         return {own: ids for own, ids in found.items() if ids}
 
     def _replaceable(self, commands: Sequence[CommandRecord]) -> list[str]:
-        """The ids of the commands that the earlier incarnation may have replaced, if a ledger can be asked about that.
-
-        After one retention period, that incarnation would have forgotten the replacement too.
-        """
+        """The ids of the commands that the earlier incarnation may have replaced, if a ledger can tell."""
         machine, now_ns = self._machine, self._context.node_loop.cluster_time_ns()
-        is_over = 0 < machine.retention.age_limit_ns < now_ns - self._restored_ns
-        if is_over or machine.level < REPLACEMENT_LEVEL or not capabilities(self._resource)._has_ledger:
+        if not capabilities(self._resource)._has_ledger:
             return []
         ids = (each.operation_id for each in commands if not each.receipt and not is_follow_up_id(each.operation_id))
-        return [each for each in ids if believed_time_ns(each, now_ns) <= self._restored_ns]
+        return [each for each in ids if may_have_been_replaced(machine, each, self._start, now_ns)]
 
     def _later_ids(self, follow_up: CommandRecord) -> list[str]:
         if not (reported := self._reported_by(follow_up)):
@@ -110,7 +122,7 @@ class RepeatedReports:
             return ""  # It was already in doubt or ended, and a query or an operator has decided that it may run.
         if not (reported := self._reported_by(follow_up)) or reported[1].state == CommandState.IN_DOUBT:
             return ""
-        if not _has_unknown_past(first := self._first_command(follow_up)):
+        if (first := self._first_with_unknown_past(follow_up)) is None:
             return ""
         if self._resource.guarantee is Guarantee.NAKED:
             return _MAY_HAVE_RUN
@@ -128,7 +140,7 @@ class RepeatedReports:
         names = [each for own, ids in later.items() for each in (own, *ids)]
         async with bounded(ANSWER_TIMEOUT_S, f"the ledger of resource {self._resource.name!r}"):
             answers = await resource._look_up_successes([Success(each, "", 0, 0) for each in names])
-        applied = {name for name, found in zip(names, answers, strict=True) if found is Found.APPLIED}
+        applied = {name for name, found in zip(names, answers, strict=True) if found is QueryStatus.APPLIED}
         overtaken = ((own, ids) for own, ids in later.items() if own not in applied and not applied.isdisjoint(ids))
         return {own: OVERTAKEN if is_stable_id(own) else _replaced(ids, applied) for own, ids in overtaken}
 

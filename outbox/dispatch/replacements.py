@@ -15,9 +15,9 @@ from functools import partial
 
 from ...base.logs import get_logger
 from ..capabilities import capabilities
+from ..first_use import first_use_of
 from ..resource import Resource
 from ..state.on_end import OnEndByEffect
-from .calls.batch import text_of
 from .calls.timeouts import ANSWER_TIMEOUT_S, bounded
 from .context import EffectsContext, ManagedResource
 from .definition import Definition
@@ -77,6 +77,7 @@ class Replacements:
         else:
             measures = self.measures.setdefault(name, ResourceMeasures(context.clock.monotonic_ns))
             context.stale_refusals.setdefault(name, 0)
+            first_use_of(new.resource).follow(context.machine)
             context.resources[name] = ManagedResource(new, measures)
         if old is not None:
             self._close(old.resource, successor=new.resource if new else None)
@@ -99,4 +100,4 @@ class Replacements:
 
 def _closed(name: str, _: None, error: BaseException | None) -> None:
     if error is not None:
-        _LOG.warning("resource_not_closed", resource=name, error=text_of(error))
+        _LOG.warning("resource_not_closed", resource=name, error=error)

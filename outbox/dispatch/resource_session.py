@@ -11,8 +11,10 @@ from typing import Any
 from ...base.backoff import backoff
 from ...base.errors import DuplicateGeneration, FenceError, FencepostError, StaleLeader, WrongCluster
 from ...base.logs import get_logger
+from ...base.redaction import redacted
 from ...base.token import FIRST_INCARNATION
 from ..capabilities import Capabilities, Occupied, capabilities, open_resource
+from ..first_use import first_use_of
 from ..health.facts import DispatchFacts
 from ..resource import Fence, is_queryable
 from ..state.cancelling import is_being_cancelled
@@ -86,6 +88,8 @@ class ResourceSession:
         added one by one.
         """
         self.claiming = False
+        self.starts_anew = False
+        """Whether an operator has allowed the next claim to find an empty target."""
         self._before = managed.definition.activation.before
         """The ``before_activation`` hook, or None once it has succeeded."""
         self.claim_failures = 0
@@ -96,7 +100,8 @@ class ResourceSession:
         self.retry: asyncio.TimerHandle | None = None
         self.overdue: asyncio.TimerHandle | None = None
         self.claim_refused = False
-        self.last_error = ""
+        self.last_error = self.redacted_error = ""
+        """The first is for the status, and the second for logs, findings and probes."""
         self.blocked = False
         """Whether the resource must not be used, for example because the feature level is too low. It is then not
         claimed.
@@ -155,21 +160,18 @@ class ResourceSession:
         _LOG.info("resource active", **self._log_fields)
         return True
 
-    def block(self, reason: str, remedy: str, *, warn: bool = True) -> None:
-        self.blocked, self.last_error = (
-            True,
-            f"{reason}; {remedy}" if self._context.gate_closed else f"{reason}; run:  {remedy}",
-        )
-        self.dispatcher.health.note_error(reason, remedy, self._context.node_loop.cluster_time_ns())
+    def block(self, reason: str, remedy: str) -> None:
+        self.blocked, self.last_error = True, f"{reason}; {remedy}"
+        self.redacted_error = self.last_error
+        self.dispatcher.health.note_error(reason, reason, remedy, self._context.node_loop.cluster_time_ns())
         self._reloaded = False
         self.enter(ActivationState.FENCING)
         self.dispatcher.suspend()
         self._cancel_timers()
-        if warn:
-            _LOG.warning("resource_blocked", resource=self.name, reason=self.last_error)
+        _LOG.warning("resource_blocked", resource=self.name, reason=self.last_error)
 
     def unblock(self) -> None:
-        self.blocked, self.last_error = False, ""
+        self.blocked, self.last_error, self.redacted_error = False, "", ""
         self.claim()
 
     def revoke(self) -> None:
@@ -190,7 +192,7 @@ class ResourceSession:
         if previous is not None:
             self.dispatcher.take_over(previous.dispatcher)
             self.last_error, self._was_paused = previous.last_error, previous._was_paused
-            self._inactive_since = previous._inactive_since
+            self.redacted_error, self._inactive_since = previous.redacted_error, previous._inactive_since
             if self._before == previous._managed.definition.activation.before:
                 self._before = previous._before
 
@@ -270,6 +272,7 @@ class ResourceSession:
             unread_source=context.gate.late_source if queue.uncleared_ns else "",
             undefined_effect=queue.undefined_effect(now_ns),
             unusable_effects=self.unusable.facts(now_ns),
+            unknown_fields=queue.unknown_fields.facts(),
             held=self.ledger_check.held,
             held_ns=now_ns - self.ledger_check.held_since_ns,
             restored_lane=self.dispatcher.restored.waiting_since(now_ns - LATELY_NS)
@@ -317,6 +320,8 @@ class ResourceSession:
             return f"{name} is being asked how far lane {command.lane!r} had got before the restore"
         if ahead := self.dispatcher.queue.behind(command):
             return f"it is behind {ahead} in lane {command.lane!r}"
+        if self.dispatcher.queue.unknown_fields.is_parked(command):
+            return "it waits for a newer handler"
         if command.next_try_ns > ready_ns:
             return f"its last attempt did not succeed; the next is in {in_words(command.next_try_ns - now_ns)}"
         if breakers.is_deferred(command.effect, now_ns):
@@ -350,6 +355,8 @@ class ResourceSession:
         variables = self._variables() if self._before else {}
         look_up = None if self.filled or self.filling else self._context.gate.look_up_at_claim(resource, token)
         outcomes: list[Outcome] = []
+        first_use = first_use_of(resource)
+        first_use.is_current, first_use.starts_anew, self.starts_anew = True, self.starts_anew, False
 
         async def claim() -> Fence | None:
             await self._context.permits.admit(self.name, resource)
@@ -386,9 +393,12 @@ class ResourceSession:
 
     def _claimed(self, outcomes: list[Outcome], previous: Fence | None, error: BaseException | None) -> None:
         self.claiming, self.claim_refused = False, isinstance(error, FenceError)
+        first_use = first_use_of(self.resource)
+        was_anew, first_use.starts_anew = first_use.starts_anew, False
         if self._authority.revoked or self.blocked:
             return
         if isinstance(error, Occupied):  # It has waited for some seconds, so no backoff is needed.
+            self.starts_anew |= was_anew
             self.claim()
             return
         if error is not None:
@@ -396,13 +406,13 @@ class ResourceSession:
                 # The resource's fence is higher than the token of a newly elected leader. Either terms went backwards
                 # through a restore without a new incarnation, or another cluster uses the resource.
                 step = "fencepost explain STALE_LEADER"
-                _LOG.error("generation_regression", **self._log_fields, error=text_of(error), next_step=step)
+                _LOG.error("generation_regression", **self._log_fields, error=error, next_step=step)
             if isinstance(error, StaleLeader | DuplicateGeneration):
                 self._context.runtime.run(self._read_fence, partial(self._refused, error))
             else:
                 self._trouble(error)
             return
-        self.last_error, self._overtaken = "", None
+        self.last_error, self.redacted_error, self._overtaken, self.starts_anew = "", "", None, False
         self.unusable.follow()
         self._context.gate.claim_accepted(self.name, capabilities(self.resource)._has_ledger)
         self.ledger_check.require()
@@ -433,20 +443,22 @@ class ResourceSession:
         """Handle a resource that refused this node's token or could not be reached."""
         if isinstance(error, StaleLeader):
             self._context.stale_refusals[self.name] += 1
-            _LOG.warning("stale token refused", **self._log_fields, error=text_of(error))
+            _LOG.warning("stale token refused", **self._log_fields, error=error)
         if self._authority.revoked:
             return
         self.dispatcher.suspend()
-        self.last_error, self._reloaded = text_of(error), False
+        self.last_error, self.redacted_error, self._reloaded = text_of(error), redacted(error), False
         remedy = getattr(error, "next_step", "") or "check the resource and its settings"
-        self.dispatcher.health.note_error(self.last_error, remedy, self._context.node_loop.cluster_time_ns())
+        now_ns = self._context.node_loop.cluster_time_ns()
+        self.dispatcher.health.note_error(self.last_error, self.redacted_error, remedy, now_ns)
         if isinstance(error, WrongCluster) and error.next_step:
             self.last_error += f"; {error.next_step}"
+            self.redacted_error += f"; {error.next_step}"
         if isinstance(error, StaleLeader) and self._authority.is_deposed_by(error):
             self._context.node_loop.step_down(f"resource {self.name} has seen a higher token")
             return
         if isinstance(error, DuplicateGeneration):
-            _LOG.critical("duplicate_generation", **self._log_fields, error=text_of(error))
+            _LOG.critical("duplicate_generation", **self._log_fields, error=error)
             self._context.node_loop.step_down(f"resource {self.name} has another holder of this token")
             return
         # The resource is unreachable or misconfigured, so it must be claimed again. Other resources are not affected.
@@ -459,7 +471,14 @@ class ResourceSession:
         if self._context.permits.withholds(self.name):
             self._cancel_timers()  # Another leader would have to wait for the operator too.
         else:
-            _LOG.warning("resource not active", resource=self.name, code=code, error=text_of(error), retry_s=delay)
+            _LOG.warning(
+                "resource not active",
+                resource=self.name,
+                code=code,
+                error=error,
+                retry_s=delay,
+                next_step="fencepost status",
+            )
         self.retry = self._context.loop.call_later(delay, self._context.node_loop.guarded(self.claim))
 
     def _overdue(self) -> None:
@@ -468,10 +487,10 @@ class ResourceSession:
             return
         self.overdue = None
         step_down = self._managed.step_downs < STEP_DOWNS_MAX and not self._context.node_loop.is_sole_voter()
-        _LOG.error("required_resource_unreachable", resource=self.name, error=self.last_error, hands_on=step_down)
+        _LOG.error("required_resource_unreachable", resource=self.name, error=self.redacted_error, hands_on=step_down)
         if step_down:
             self._managed.step_downs += 1
-            reason = f"required resource {self.name} is not active: {self.last_error}"
+            reason = f"required resource {self.name} is not active: {self.redacted_error}"
             self._context.step_down_reasons[self.name] = reason
             self._context.node_loop.wake()
 

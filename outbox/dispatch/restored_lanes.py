@@ -17,15 +17,22 @@ from operator import attrgetter
 
 from ...base.token import FencingToken
 from ...base.units import SECOND
-from ..resource import Answered, Found
+from ..resource import QueryResult, QueryStatus
 from ..state.command_state import CommandState
 from ..state.record import CommandRecord
 from ..state.uncertainty import UNRECORDED, incarnation_start
 from .choosing.queue import DispatchQueue
 from .context import EffectsContext
-from .in_doubt import ASK_AGAIN_S, InDoubtResolver
+from .in_doubt import ASK_AGAIN_S, PASSED, InDoubtResolver
+from .policy import SUPERSEDED
 
 _position = attrgetter("lane_position")
+
+
+def was_passed(command: CommandRecord) -> bool:
+    """Whether the command's history shows that its lane has gone on without it. It cannot run at its old position."""
+    notes = (row.note for row in command.rows if row.index > command.lane_position)
+    return any(words in note for note in notes for words in (PASSED, SUPERSEDED, "LANE_FORGOTTEN"))
 
 
 @dataclass(slots=True)
@@ -62,7 +69,7 @@ class RestoredLanes:
         self._to_ask, self._to_repeat = deque[_Lane](), deque[_Lane]()
         self._asking = False
         self.passed: set[int] = set()
-        """The lane positions of the passed commands. A redrive gives a command a new position."""
+        """The lane positions of the passed commands. A redrive gives such a command a new position."""
 
     def is_waiting(self, lane: str) -> bool:
         return lane in self._waiting
@@ -98,19 +105,19 @@ class RestoredLanes:
             self._asking, lane = True, self._to_ask.popleft()
             self._resolver.ask(lane.unasked[-1], partial(self._heard, lane))
 
-    def _heard(self, lane: _Lane, answer: Answered | None) -> None:
+    def _heard(self, lane: _Lane, answer: QueryResult | None) -> None:
         self._asking = False
         self._loop.wake()
         if lane.unasked[-1].state is CommandState.SUCCEEDED:  # An operator may have resolved it.
-            answer = Answered(Found.APPLIED)
+            answer = QueryResult(QueryStatus.APPLIED)
         elif answer is None and lane.unasked[-1].finished_ns:  # Ending a command frees a lane from its broken query.
-            answer = Answered(Found.UNKNOWN)
+            answer = QueryResult(QueryStatus.UNKNOWN)
         if answer is None:
             lane.failed_ns = self._loop.cluster_time_ns()
             self._to_repeat.append(lane)
             return
         command = lane.unasked.pop()
-        if answer.found is Found.APPLIED:
+        if answer.found is QueryStatus.APPLIED:
             lane.has_moved_on = True
         elif lane.has_moved_on:
             self.passed.add(command.lane_position)

@@ -11,6 +11,7 @@ from ..state.codec import TIME_NS_MAX, Outcome
 from ..state.record import CommandRecord
 from ..status import Cause
 from .authority import Authority
+from .calls.runtime import GuardedRuntime
 
 MOMENTARY = Cause("", "")
 """Closes the gate only until a comparison has ended, and is not reported."""
@@ -93,8 +94,6 @@ class Leadership(Protocol):
     authority: Authority
     hold: Cause | None
 
-    def check_may_end(self, resource: str) -> None: ...
-
     def prepare_to_cancel(self, command: CommandRecord) -> None: ...
 
     def mark_unrecorded(self, commands: list[CommandRecord]) -> None: ...
@@ -126,6 +125,9 @@ class Dispatching(Protocol):
 
     @property
     def defined_effects(self) -> dict[str, frozenset[str]]: ...
+
+    @property
+    def runtime(self) -> GuardedRuntime: ...
 
     @property
     def reloads(self) -> int: ...

@@ -7,13 +7,13 @@ from typing import Any
 
 from ...base.token import FIRST_INCARNATION
 from ...raft.core.entry import Entry
-from ...raft.core.level import LevelTooLow
 from ..capabilities import capabilities
-from ..resource import Answered
+from ..resource import QueryResult
 from ..state.changes import NewCommands, in_log_order
 from ..state.codec import (
     ABANDON,
     CANCEL,
+    ENQUEUE,
     INTERVENTIONS,
     PLACE,
     REDO,
@@ -36,10 +36,11 @@ from .barrier import NoOpBarrier
 from .calls.timeouts import ASK_TIMEOUT_S
 from .context import EffectsContext
 from .deadlines import Deadlines
-from .follow_ups import UPGRADE, FollowUps
+from .follow_ups import FollowUps
 from .ledger_check import LedgerCheck
 from .proposing import propose
 from .resource_session import ResourceSession
+from .restored_lanes import was_passed
 from .scans import Scan, Scans
 from .sources import MOMENTARY
 from .unrecorded import UnrecordedAttempts
@@ -216,14 +217,11 @@ class Tenure:
 
     def _block_or_unblock(self) -> None:
         closed = self._context.gate_closed
-        for name, session in self._sessions.items():
+        for session in self._sessions.values():
             if closed and closed is not MOMENTARY:
                 if not (session.blocked and session.last_error.startswith(closed.message)):
                     session.block(closed.message, closed.remedy)
-            elif name in self._follow_ups.blocked and not session.blocked:
-                needs_operator = not self._follow_ups.level_is_rising
-                session.block(f"it {self._follow_ups.blocked[name]}", UPGRADE, warn=needs_operator)
-            elif session.blocked and name not in self._follow_ups.blocked:
+            elif session.blocked:
                 session.unblock()
 
     def delivered(self, operation_id: str, entry_index: int) -> None:
@@ -255,7 +253,7 @@ class Tenure:
         if session is None:
             return
         has_queue = session.filled or session.filling
-        affects_queue = kind in INTERVENTIONS or kind == PLACE or session.dispatcher.queue.has_blocked_lanes
+        affects_queue = kind in INTERVENTIONS or kind in (PLACE, ENQUEUE) or session.dispatcher.queue.has_blocked_lanes
         for command in commands if affects_queue else [each for each in commands if each.state is _IN_DOUBT]:
             if has_queue and kind in (REDRIVE, REDO):
                 session.dispatcher.queue.redriven(command, offer=session.filled)
@@ -267,14 +265,6 @@ class Tenure:
                 session.resolver.consider((command,))
 
     # -- operator requests ------------------------------------------------------------------------
-
-    def check_may_end(self, resource: str) -> None:
-        """Raises :class:`LevelTooLow` if the resource's commands need follow-ups, but the feature level has none."""
-        if resource in self._follow_ups.blocked:
-            raise LevelTooLow(
-                f"resource {resource!r} {self._follow_ups.blocked[resource]}",
-                next_step=UPGRADE,
-            )
 
     def prepare_to_cancel(self, command: CommandRecord) -> None:
         """Call this before proposing an entry that cancels or changes the command. See the dispatcher's method."""
@@ -315,7 +305,7 @@ class Tenure:
         else:
             put_in_doubt()
 
-    def ask(self, command: CommandRecord, heard: Callable[[Answered | None], None]) -> None:
+    def ask(self, command: CommandRecord, heard: Callable[[QueryResult | None], None]) -> None:
         """Ask the resource whether the command was applied. ``heard`` receives None if there is no quick answer."""
         session = self._sessions.get(command.resource)
         if session is not None and session.resolver.can_ask:
@@ -333,12 +323,19 @@ class Tenure:
     def has(self, name: str) -> bool:
         return name in self._sessions
 
-    def dedupes_by_place(self, name: str) -> bool:
+    def dedupes_by_position(self, name: str) -> bool:
         """Whether the resource recognises a repeated command only by its lane position."""
         return name in self._sessions and capabilities(self._sessions[name].resource).dedupes_by_position
 
-    def claim_again(self, name: str) -> None:
-        """Claim a resource's fence again, for example after it was restored from a backup."""
+    def keeps_its_place(self, command: CommandRecord) -> bool:
+        """Whether a redrive should leave the command at its lane position, because its lane has waited for it."""
+        session = self._sessions.get(command.resource)
+        blocks = session is None or session.dispatcher.queue.dead_blocks
+        return blocks and command.state is CommandState.DEAD and bool(command.lane) and not was_passed(command)
+
+    def claim_again(self, name: str, *, anew: bool = False) -> None:
+        """Claim a resource's fence again, as after its restore. With ``anew``, a target that is gone is created."""
+        self._sessions[name].starts_anew = anew
         self._sessions[name].dispatcher.suspend()
         self._sessions[name].claim()
 
@@ -351,9 +348,7 @@ class Tenure:
             # came due during the hold. So the recovery of unfinished commands starts again.
             self.hold, self.recovered, self._unrecorded = None, False, None
             self._stages.begun("fence", self._context.clock.monotonic_ns())
-        if self._unrecorded is not None:
-            self._unrecorded.pump()
-        else:
+        if self._unrecorded is None:
             self._recover()  # It may have been waiting for cluster time to become known.
         scanning = self._scans.advance()
         if self.recovered:
@@ -365,7 +360,7 @@ class Tenure:
             self._deadlines.settle(self._context.retention)
         now_ns, cleared_ns = self._context.node_loop.cluster_time_ns(), self._context.gate.cleared_ns
         expires = self.recovered and not self._context.gate_closed
-        earliest = self._deadlines.pump(now_ns, cleared_ns, self._follow_ups.blocked) if expires else 0
+        earliest = self._deadlines.pump(now_ns, cleared_ns) if expires else 0
         for session in self._sessions.values():
             wake_ns = session.pump(now_ns)
             if wake_ns and (not earliest or wake_ns < earliest):

@@ -1,13 +1,6 @@
 """Records that commands may have been executed without a trace in the log (see ``outbox.state.uncertainty``).
 
 A leader proposes these entries before any claim, expiry or cancellation of its term, so they are applied first.
-
-Below feature level 3 there is no entry type for this. The leader then records an attempt that it does not execute, with
-an unknown outcome. Three kinds of command cannot be dispatched, and so are marked only after the level is raised:
-
-- Commands past their deadline. Until then they are neither expired nor cancelled.
-- Dead letters.
-- Commands that are due only according to a clock that is ahead of cluster time, unless they are dispatched first.
 """
 
 from __future__ import annotations
@@ -18,27 +11,22 @@ from functools import partial
 from itertools import chain, groupby
 from operator import attrgetter
 
-from ...base.levels import UNCERTAIN_LEVEL
 from ...base.logs import get_logger
 from ...base.token import FencingToken
-from ...raft.core.level import LevelTooLow
 from ..capabilities import capabilities, overlooks_repeats
 from ..resource import Guarantee
-from ..state.codec import ONLY_TO_CANCEL_NS, Cancel, Dispatch, DispatchRow, OutboxEntry, Outcome, OutcomeRow, Uncertain
+from ..state.codec import ONLY_TO_CANCEL_NS, Cancel, Uncertain
 from ..state.command_state import CommandState
-from ..state.earlier_levels import was_fenced
 from ..state.follow_ups import origin_of
 from ..state.receipt import enqueuing_entry
 from ..state.record import AT_REST, CommandRecord
-from ..state.transitions import AttemptVerdict
-from ..state.uncertainty import UNRECORDED, Doubt, incarnation_start, may_have_been_applied
-from .context import EffectsContext
+from ..state.uncertainty import UNRECORDED, incarnation_start
+from .context import EffectsContext, ManagedResource
 from .policy import began_ns
 from .proposing import propose
 from .scans import Scan, in_slices
 
 _LOG = get_logger("fencepost.effects")
-_UPGRADE = "fencepost cluster upgrade"
 _DEAD = CommandState.DEAD
 _resource = attrgetter("resource")
 
@@ -64,8 +52,6 @@ class UnrecordedAttempts:
         self._token = token
         self._released = released
         self._stopping = stopping
-        self._unmarkable: dict[int, CommandRecord] = {}
-        """The commands that can be marked as possibly applied only once the cluster has feature level 3, by index."""
         self._start = incarnation_start(context.machine, *token, self._now_ns())
         self._reached_ns = 0
         """The latest time that the earlier incarnation is known to have reached, from the stamps of its sources."""
@@ -98,8 +84,9 @@ class UnrecordedAttempts:
         """Mark the inherited dead letters as possibly applied, since an earlier incarnation may have redriven them."""
         machine, start = self._context.machine, self._start
         for part in in_slices(chain(*map(dict.values, machine.dead.values())) if start.term else ()):
-            self._unmarkable |= {each.index: each for each in part if each.state is _DEAD and start.inherited(each)}
-            self.pump()
+            dead = [each for each in part if each.state is _DEAD and start.inherited(each)]
+            for _, group in groupby(dead, _resource):
+                self._mark(list(group))
             yield len(part)
 
     def _finish_cancellations(self, commands: list[CommandRecord]) -> None:
@@ -147,11 +134,19 @@ class UnrecordedAttempts:
     def mark_enqueued(self, commands: list[CommandRecord]) -> None:
         """Mark the new commands that ``repeated_entries`` have enqueued, unless their resource recognises a repeat."""
         for each in commands:
-            since_ns = self.repeated_entries.get(enqueuing_entry(each.receipt) or 0)
+            if (since_ns := self.repeated_entries.get(enqueuing_entry(each.receipt) or 0)) is None:
+                continue
             managed, delay_ns = self._context.resources.get(each.resource), each.not_before_ns - each.submitted_ns
-            was_due = since_ns is not None and since_ns + delay_ns <= self._start.time_ns
-            if was_due and managed and overlooks_repeats(managed.resource):
+            was_due = since_ns + delay_ns <= self._start.time_ns
+            if was_due and managed and self._overlooks_repeat(managed, self._now_ns() - since_ns - max(delay_ns, 0)):
                 self._mark([each], in_doubt=True)
+
+    @staticmethod
+    def _overlooks_repeat(managed: ManagedResource, age_ns: int) -> bool:
+        """Whether the resource would not recognise a command that it may have had this long ago."""
+        horizons = managed.definition.dispatch.horizon_ns, capabilities(managed.resource).retry_horizon_ns
+        has_forgotten = managed.resource.guarantee is Guarantee.KEYED and any(0 < each < age_ns for each in horizons)
+        return has_forgotten or overlooks_repeats(managed.resource)
 
     def reached(self, time_ns: int) -> None:
         """Take into account that the earlier incarnation ran until ``time_ns``, even if the clocks are behind that.
@@ -190,35 +185,10 @@ class UnrecordedAttempts:
         horizons = managed.definition.dispatch.horizon_ns, capabilities(managed.resource).retry_horizon_ns
         return 0 < command.deadline_ns <= start_ns or any(0 < each < age_ns for each in horizons)
 
-    def pump(self) -> None:
-        if self._unmarkable and self._context.machine.level >= UNCERTAIN_LEVEL:
-            waiting, self._unmarkable = self._unmarkable, {}
-            for resource in dict.fromkeys(each.resource for each in waiting.values()):
-                self._mark(
-                    [each for each in waiting.values() if each.resource == resource and self._start.inherited(each)]
-                )
-
     def before_cancel(self, command: CommandRecord) -> None:
-        """Make sure that a command that may have been executed is not reported as definitely cancelled.
-
-        This is needed while kept rows are read back, and below feature level 3. It marks the command as possibly
-        applied, or raises :class:`LevelTooLow`.
-        """
-        machine, token = self._context.machine, self._token
-        if self._start.may_be_read_back(machine, command):
+        """While kept rows are read back, mark the command, or it would be reported as definitely cancelled."""
+        if self._start.may_be_read_back(self._context.machine, command):
             self.mark_late([command])
-        if machine.level >= UNCERTAIN_LEVEL:
-            return
-        if self._start.inherited(command) and command.deadline_ns:
-            raise LevelTooLow(
-                f"command {command.operation_id!r} may have been executed before the restore, "
-                "and recording that needs feature level 3; nothing was changed",
-                next_step=_UPGRADE,
-            )
-        # The state machine would overlook an earlier leader's attempt if it has forgotten that leader's activation.
-        doubt = may_have_been_applied(machine, command, token.term)
-        if doubt is Doubt.EARLIER_LEADER and not was_fenced(machine, command):
-            self._mark([command])
 
     def _mark(self, commands: list[CommandRecord], *, in_doubt: bool = False) -> None:
         """Propose entries that mark these commands as possibly applied. The commands must all belong to
@@ -228,27 +198,13 @@ class UnrecordedAttempts:
             self._stopping(command)
         for first in range(0, len(commands), MARKED_AT_ONCE):
             part = commands[first : first + MARKED_AT_ONCE]
-            propose(self._context.node_loop, *self._entries(part, in_doubt), applied=partial(self._marked, part))
+            propose(self._context.node_loop, self._entry(part, in_doubt), applied=partial(self._released, part))
 
-    def _entries(self, commands: list[CommandRecord], in_doubt: bool) -> list[OutboxEntry]:
+    def _entry(self, commands: list[CommandRecord], in_doubt: bool) -> Uncertain:
         name, token = commands[0].resource, self._token
         active, managed = self._context.machine.tokens.get(name), self._context.resources.get(name)
         # It is safe if the guarantee found here is unknown or outdated, because the dispatcher itself never repeats a
         # command at a naked resource.
         guarantee = active.guarantee if active else managed.resource.guarantee if managed else None
         in_doubt |= guarantee == Guarantee.NAKED
-        if self._context.machine.level >= UNCERTAIN_LEVEL:
-            return [Uncertain(name, token, [each.index for each in commands], in_doubt)]
-        verdict = AttemptVerdict.IN_DOUBT if in_doubt else AttemptVerdict.NO_RESPONSE
-        attempts = [DispatchRow(each.index, each.attempt + 1) for each in commands]
-        outcomes = [OutcomeRow(*attempt, verdict, b"", UNRECORDED, 0) for attempt in attempts]
-        return [Dispatch(name, token, attempts), Outcome(name, token, outcomes)]
-
-    def _marked(self, commands: list[CommandRecord]) -> None:
-        waiting = {each.index: each for each in commands if self._start.inherited(each)}
-        self._released([each for each in commands if each.index not in waiting])
-        if waiting:
-            self._unmarkable |= waiting
-            _LOG.error(
-                "commands_wait_for_upgrade", resource=commands[0].resource, commands=len(waiting), next_step=_UPGRADE
-            )
+        return Uncertain(name, token, [each.index for each in commands], in_doubt)

@@ -15,7 +15,7 @@ from ...base.logs import get_logger
 from ...base.units import SECOND
 from ..capabilities import capabilities, open_resource
 from ..health.facts import UnusableEffect
-from .calls.batch import storable, text_of
+from .calls.batch import storable
 from .calls.timeouts import bounded
 from .context import EffectsContext
 from .definition import Definition
@@ -101,7 +101,7 @@ class UnusableEffects:
         """A failed check changes nothing. If the target is down, the calls of the other effects will show that."""
         self.is_checking, self._checked_ns = False, self._context.node_loop.cluster_time_ns()
         if error is not None:
-            _LOG.warning("effects_not_checked", resource=self._definition.resource.name, error=text_of(error))
+            _LOG.warning("effects_not_checked", resource=self._definition.resource.name, error=error)
         self.follow()
         self._context.node_loop.wake()
 

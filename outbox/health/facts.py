@@ -82,6 +82,8 @@ class DispatchFacts:
     """A source that has to be read for cancellations before a due command may start."""
     undefined_effect: str
     unusable_effects: Sequence[UnusableEffect] = ()
+    unknown_fields: Sequence[tuple[CommandRecord, str, int]] = ()
+    """For the commands that wait for a newer handler: one of them, its error, and how many have that error."""
     held: Cause | None = None
     """Why no command starts on the server that the resource's ledger reaches, and for how long that has been so."""
     held_ns: int = 0
@@ -142,11 +144,9 @@ class SourceFacts:
     unread_tables: Sequence[str] = ()
     """The database's other outbox tables that have rows, and that no node reads."""
     exposures: Sequence[Exposure] = ()
-    missing_migration: str = ""
-    """What an operator has to do before the source is compared with the log, and can keep rows and endings."""
+    shortfall: Cause | None = None
+    """What its tables lack for the comparison with the log, or for keeping rows and endings."""
     keep_rows: bool = False
-    lacks_only_endings: bool = False
-    """Whether the source keeps its rows, but not how commands have ended."""
 
 
 class Rewrite(Struct, frozen=True):
@@ -278,8 +278,6 @@ class Facts:
     cluster_id: str = ""
     catching_up: bool = False
     """Whether a new leader has yet to apply its log, or to measure the progress of its commands."""
-    enqueued_needs_upgrade: bool = False
-    """Whether what a state machine has enqueued waits for a higher feature level."""
     queued_since_ns: int | None = None
     """Since when the first follow-up, or the first item that a state machine has enqueued, has waited for its index."""
     overbooked: Sequence[str] = ()

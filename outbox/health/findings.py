@@ -13,6 +13,7 @@ from functools import partial
 from msgspec.structs import replace
 
 from ...base.errors import NotFound
+from ...base.redaction import code_in
 from ...base.settings import format_duration
 from ...base.units import SECOND
 from ...base.values import suggested
@@ -72,12 +73,12 @@ def without_echoes(findings: list[Finding]) -> list[Finding]:
 def _stalls(facts: Facts) -> Iterator[Finding]:
     """The rule of progress."""
     limit_ns, span = facts.now_ns - facts.stall_after_ns, format_duration(facts.stall_after_ns)
-    is_queue_reported = facts.enqueued_needs_upgrade
+    is_queue_reported = False
     for name, resource in facts.resources.items():
         if wait := _stalled(resource, facts):
             is_queue_reported |= not wait.command.index
             message = f"{_named(wait.command)} has not advanced for over {span}: {resource.explanation}"
-            message += f"; its last error: {wait.command.error}" if wait.command.error else ""
+            message += f"; its last error: {code_in(wait.command.error)}" if wait.command.error else ""
             operation_id = wait.command.operation_id
             remedy = suggested("command show", operation_id, "--history")
             yield Finding("resource", name, Severity.DEGRADED, "stalled", message, remedy, operation_id)
@@ -144,7 +145,7 @@ def _open_decisions(facts: Facts) -> Iterator[Finding]:
 def _failed_follow_ups(name: str, resource: ResourceFacts) -> Finding:
     first, others = next(iter(resource.failed_follow_ups)), len(resource.failed_follow_ups) - 1
     more = f", and so {'have' if others > 1 else 'has'} {others:,} more" if others else ""
-    message = f"{_named(first)} has failed{more}: {first.error}".removesuffix(": ")
+    message = f"{_named(first)} has failed{more}: {code_in(first.error)}".removesuffix(": ")
     remedy = f"to dismiss it, run:  {suggested('command discard', first.operation_id)}"
     if resource.may_redrive_first:
         remedy = f"fix the cause and run:  {suggested('command redrive', first.operation_id)}; {remedy}"
@@ -192,9 +193,6 @@ def known_causes(facts: Facts) -> Iterator[Finding]:
         message = f"cluster time is {-error_s:,} s behind the clock, so scheduled commands run late"
         remedy = "correct the clock; if it is right, restart the node or run:  fencepost cluster step-down"
         yield found(Severity.DEGRADED, "clock", message, remedy)
-    if facts.enqueued_needs_upgrade:
-        message = "the state machine's commands, and the follow-ups behind them, wait for a higher feature level"
-        yield found(Severity.DEGRADED, "stalled", message, "fencepost cluster upgrade")
     for name in facts.overbooked:
         message = (
             "proposals are refused, because its scheduled commands, or those behind them, have reached their limit"
@@ -254,6 +252,10 @@ def _held_by_effects(name: str, seen: DispatchFacts) -> Iterator[Finding]:
             message = f"commands wait for the effect {effect!r}, which is unusable: {reason}"
             command = waiting.operation_id
             yield Finding("resource", name, Severity.DEGRADED, "unusable-effect", message, _UNUSABLE_REMEDY, command)
+    for first, error, count in seen.unknown_fields:
+        message = f"{count:,} command{'s' * (count > 1)} of the effect {first.effect!r} must wait, because {error}"
+        remedy = "deploy a handler whose type has the field, or give the effect ignore_extra_fields=True"
+        yield Finding("resource", name, Severity.DEGRADED, "unknown-field", message, remedy, first.operation_id)
 
 
 def _unused_effects(name: str, resource: ResourceFacts) -> Iterator[Finding]:
@@ -294,7 +296,7 @@ def _hindrances(name: str, seen: DispatchFacts) -> Iterator[Finding]:
         cause, message = "turned-away", f"{_named(command)} waits"
     else:
         return
-    message = f"{message}: {command.error}".removesuffix(": ")
+    message = f"{message}: {code_in(command.error)}".removesuffix(": ")
     yield found(cause, message, suggested("command show", command.operation_id), command.operation_id)
 
 
@@ -315,17 +317,10 @@ def _of_source(name: str, source: SourceFacts, facts: Facts) -> Iterator[Finding
     if source.first_refused:
         row_id, error = source.first_refused
         remedy = _UNDEFINED_REMEDY if error.startswith(f"{NotFound.code}:") else _row_remedy(error)
-        yield found(Severity.DEGRADED, "errors", f"row {row_id} was refused: {error}", remedy)
-    if source.lacks_only_endings:
-        message = "a restore could execute commands that have failed or been cancelled since its backup"
-        yield found(Severity.NOTICE, "missing-migration", message, source.missing_migration)
-    elif source.missing_migration and source.keep_rows:
-        yield found(
-            Severity.DEGRADED, "missing-migration", "it has keep_rows, but keeps none", source.missing_migration
-        )
-    elif source.missing_migration:
-        message = "a lost disk or a restored database could go unnoticed"
-        yield found(Severity.NOTICE, "missing-migration", message, source.missing_migration)
+        yield found(Severity.DEGRADED, "errors", f"row {row_id} was refused: {code_in(error)}", remedy)
+    if cause := source.shortfall:
+        severity = Severity.DEGRADED if source.keep_rows else Severity.NOTICE
+        yield found(severity, "missing-migration", cause.message, cause.remedy)
 
 
 def _row_remedy(error: str) -> str:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from functools import partial
 
+from ...base.redaction import class_in
 from ..status import Finding, Severity
 from .facts import Facts
 
@@ -32,10 +33,10 @@ def of_machine(facts: Facts) -> Iterator[Finding]:
     if record.abandoned:
         last, count = record.abandoned[-1], record.abandoned_count
         how_many = "a proposal was" if count == 1 else f"{count:,} proposals were"
-        message = f"{how_many} abandoned, because apply raised; at entry {last.index}, {last.error}"
+        message = f"{how_many} abandoned, because apply raised; at entry {last.index}, {class_in(last.error)}"
         yield found("abandoned", message, f"correct the program, then:  {_DISMISS}")
     if (failed := record.failed_migration) and failed.version > facts.machine_version:
-        why = failed.error or "it is listed in skip_entries"
+        why = class_in(failed.error) or "it is listed in skip_entries"
         message = f"the migration to version {failed.version} failed, and changed nothing: {why}"
         yield found("migration-failed", message, AFTER_FAILED_MIGRATION)
     if record.split:
@@ -50,7 +51,7 @@ def remedy_for_stall(facts: Facts) -> str:
     """A stalled member usually gets a copy of the state by itself. That needs a voter that has one."""
     if (stranded := facts.stranded) is None:
         return "fencepost status"
-    way_out = "put the machine's current files back, or restore a backup with --hold"
+    way_out = "put the machine's current files back, or restore a backup"
     if stranded.failing:
         way_out = "correct the program"
     elif stranded.differing:

@@ -1,13 +1,9 @@
-"""Answers clients once their entries are applied or their commands end.
-
-A turn's answers leave in one frame per connection.
-"""
+"""Answers submissions once their entries are applied or their commands end."""
 
 from __future__ import annotations
 
-from collections import defaultdict
-from collections.abc import Callable, Sequence
-from typing import Any
+from collections.abc import Mapping, Sequence
+from typing import Any, Protocol
 from weakref import WeakSet
 
 from msgspec.structs import replace
@@ -19,7 +15,7 @@ from ...raft.node.calls import request_failure
 from ...raft.node.loop import RaftLoop
 from ...raft.node.observers import LoopObserver
 from ...raft.node.waiters.proposals import ProposalSink
-from ..requests import COMMIT_NOTICE, DONE_WITH_NOTICE, Answer, AnswerStatus, Connection, Wait
+from ..requests import COMMIT_NOTICE, DONE_WITH_NOTICE, Answer, AnswerStatus, Connection, Key, SubmitRequest, Wait
 from ..state.changes import Changes
 from ..state.codec import OMITTED_RESULT
 from ..state.command_state import CommandState
@@ -38,14 +34,30 @@ _UNSUCCESSFUL = TERMINAL - {CommandState.SUCCEEDED}
 _STATE_NAMES = {state: state.value for state in CommandState}
 _LAGGING = "but this node is not up to date"
 _REDRIVEN_BEFORE_RESTORE = "it is a dead letter, but may have been redriven before the cluster was restored"
-_UNCOMMITTED = "leadership was lost before it committed"
 
-
-Key = tuple[Connection, int, int]
-"""A request's connection, id and :class:`Wait`."""
 _WAIT = 2
 _DoneWaiter = tuple[Connection, int, bool]
 """A request's connection and id, and whether it repeated a known command."""
+
+
+class Replies(Protocol):
+    """The node's queue of answers, which proposals use too (``api.frames.Frames``)."""
+
+    @property
+    def answers(self) -> Mapping[Connection, list[Answer]]: ...
+    @property
+    def draining(self) -> bool: ...
+    def queue(self, connection: Connection, answer: Answer) -> None: ...
+    def answer_all(self, keys: Sequence[Key], status: AnswerStatus, code: str, detail: str) -> None: ...
+    def refuse(self, connection: Connection, request_id: int, error: FencepostError) -> None: ...
+    def overloaded(self, connection: Connection, requests: Sequence[SubmitRequest]) -> None: ...
+    def without(
+        self, refusals: dict[int, str], keys: list[Key], data: list[bytes]
+    ) -> tuple[list[Key], list[bytes]]: ...
+    def refused(self, keys: Sequence[Key], code: str, leader: str) -> None: ...
+    def lost(self, keys: Sequence[Key]) -> None: ...
+    def unknown(self, keys: Sequence[Key]) -> None: ...
+    def send_soon(self) -> None: ...
 
 
 class ClientAnswers(LoopObserver):
@@ -56,20 +68,16 @@ class ClientAnswers(LoopObserver):
         loop: RaftLoop,
         machine: OutboxMachine,
         incarnation: int,
-        leader_address: Callable[[str], str],
+        frames: Replies,
         admission: Admission,
     ) -> None:
-        """``leader_address(node_id)`` returns a node's client address, or "" if it is unknown."""
         self._loop = loop
         self._machine = machine
         self._incarnation = incarnation
-        self._leader_address = leader_address
+        self._frames = frames
         self.admission = admission
         self._submissions = _SubmissionSink(self)
-        self._proposals = _ClientSink(self)
-        self._answers: defaultdict[Connection, list[Answer]] = defaultdict(list)
         self._done_waiters: dict[int, list[_DoneWaiter]] = {}
-        self._awaited_until = 0
         self._done_expire_at = 0
         self.replayed = 0
         """Repeated submissions of a known command."""
@@ -83,10 +91,9 @@ class ClientAnswers(LoopObserver):
         """The connection that was last found not to be in ``_gone``, which is slow to search."""
 
     def is_outcome_awaited(self) -> bool:
-        return bool(self._done_waiters) or self._loop.now() < self._awaited_until
+        return bool(self._done_waiters)
 
     def closed(self, connection: Connection) -> None:
-        self._answers.pop(connection, None)
         self._gone.add(connection)
         self._last_open = None
         if self._done_waiters:
@@ -112,28 +119,22 @@ class ClientAnswers(LoopObserver):
         self._answer_waiters([each for each in awaited if each.state in AT_REST])
 
     def before_turn_ends(self, now: int) -> None:
-        if self._machine.archive.failure is not None and not self._loop.stopped:
-            raise self._machine.archive.failure
+        if (failure := self._machine.archive.failure or self._machine.forgotten_ids.failure) and not self._loop.stopped:
+            raise failure
         if self._closed:
             self._forget_closed()
         if self._done_expire_at and now >= self._done_expire_at:
             self._end_done_waiters("leadership was lost; it is committed, its outcome is not known here")
-        answers = self._answers
-        if answers:
-            self._answers = defaultdict(list)
-            for connection, batch in answers.items():
-                connection.answer(batch)
 
     def stopped(self) -> None:
         self._end_done_waiters("the node is stopping; it is committed, its outcome is not known here")
         self.before_turn_ends(0)
 
     def _turn_or_flush(self) -> None:
-        """Make sure that queued answers are sent: schedule a turn, or send them now if the node has stopped."""
+        """Make sure that queued answers are sent. On a stopped node, nothing else would end the waiters either."""
         if self._loop.stopped:
             self.stopped()
-        else:
-            self._loop.wake()
+        self._frames.send_soon()
 
     def _forget_closed(self) -> None:
         """Drop the waiters of closed connections, since a command may stay unfinished long after its client has
@@ -149,43 +150,20 @@ class ClientAnswers(LoopObserver):
 
     # -- answers ----------------------------------------------------------------------------------
 
-    def queue(self, connection: Connection, answer: Answer) -> None:
-        self._answers[connection].append(answer)
-
-    def answer_all(self, keys: Sequence[Key], status: AnswerStatus, code: str, detail: str) -> None:
-        term = self._loop.raft.current_term
-        for connection, request_id, _ in keys:
-            self.queue(connection, Answer(request_id, int(status), 0, term, False, "", b"", code, detail))
-        self._loop.wake()
-
-    def refused(self, keys: Sequence[Key], code: str, leader: str) -> None:
-        if code == "TOO_LARGE":
-            limit = self._loop.raft.options.entry_bytes_max
-            self.answer_all(keys, AnswerStatus.REFUSED, code, f"an entry holds at most {limit} bytes")
-            return
-        detail = self._leader_address(leader) if code == "NOT_LEADER" and leader else ""
-        self.answer_all(keys, AnswerStatus.RETRY, code, detail)
-        self._turn_or_flush()
-
-    def _refuse(self, connection: Connection, request_id: int, error: FencepostError) -> None:
-        status = int(AnswerStatus.REFUSED)
-        self.queue(connection, Answer(request_id, status, 0, 0, False, "", b"", error.code, error.message))
-        self._loop.wake()
-
     def _failed(self, key: Key, error: Exception, *, committed: bool) -> None:
         connection, request_id, _ = key
         failure = request_failure("submit", error)
         if committed:
-            self.answer_all([key], AnswerStatus.UNKNOWN, "OUTCOME_UNKNOWN", failure.message)
+            self._frames.answer_all([key], AnswerStatus.UNKNOWN, "OUTCOME_UNKNOWN", failure.message)
         else:
-            self._refuse(connection, request_id, failure)
+            self._frames.refuse(connection, request_id, failure)
 
     def _answer_submission(self, key: Key, result: SubmitResult | Replaced | Expired | NotReplaced) -> None:
         connection, request_id, wait = key
         if not isinstance(result, SubmitResult):
             if not isinstance(result, Replaced):
                 error = expired_error(*result) if isinstance(result, Expired) else not_replaced_error(*result)
-                self._refuse(connection, request_id, error)
+                self._frames.refuse(connection, request_id, error)
                 return
             result = result.submitted
         command, replayed, reused = result
@@ -199,19 +177,23 @@ class ClientAnswers(LoopObserver):
         if reused:
             status = int(AnswerStatus.REFUSED)
             detail = reused_error(command).message
-            self.queue(connection, _answer_about(request_id, command, False, status, "OPERATION_ID_REUSED", detail))
+            self._frames.queue(
+                connection, _answer_about(request_id, command, False, status, "OPERATION_ID_REUSED", detail)
+            )
         elif wait < _UNTIL_DONE or command.state in TERMINAL:
-            self._answers[connection].append(_done_answer(request_id, command, replayed))
+            self._frames.answers[connection].append(_done_answer(request_id, command, replayed))
         elif command.state is _IN_DOUBT:
-            self.queue(connection, _unknown_answer(request_id, command, replayed, _doubt(command)))
+            self._frames.queue(connection, _unknown_answer(request_id, command, replayed, _doubt(command)))
         elif self._loop.raft.role is not _LEADER:
             # A follower may be partitioned and never learn the outcome.
-            self.queue(connection, _unknown_answer(request_id, command, replayed, "but this node is not the leader"))
+            self._frames.queue(
+                connection, _unknown_answer(request_id, command, replayed, "but this node is not the leader")
+            )
         elif connection is self._last_open or connection not in self._gone:
             self._last_open = connection
             self._done_waiters.setdefault(command.index, []).append((connection, request_id, replayed))
             if wait == DONE_WITH_NOTICE:
-                self.queue(connection, _answer_about(request_id, command, replayed, COMMIT_NOTICE, "", ""))
+                self._frames.queue(connection, _answer_about(request_id, command, replayed, COMMIT_NOTICE, "", ""))
 
     def _doubt_about(self, command: CommandRecord) -> Doubt:
         term = self._loop.raft.current_term
@@ -220,7 +202,7 @@ class ClientAnswers(LoopObserver):
 
     def _answer_waiters(self, settled: list[CommandRecord]) -> None:
         """Answer the clients that wait for these commands, which finished or went in doubt."""
-        waiters_of, answers = self._done_waiters.pop, self._answers
+        waiters_of, answers = self._done_waiters.pop, self._frames.answers
         raft = self._loop.raft
         # A node that is catching up may apply an old failure of a command that was redriven since. So only a leader
         # that has caught up may report an outcome which a redrive can change.
@@ -242,7 +224,7 @@ class ClientAnswers(LoopObserver):
                 answer = Answer(
                     request_id, int(AnswerStatus.UNKNOWN), index, 0, replayed, "", b"", "OUTCOME_UNKNOWN", detail
                 )
-                self.queue(connection, answer)
+                self._frames.queue(connection, answer)
 
 
 def expired_error(operation_id: str) -> OperationIdExpired:
@@ -295,43 +277,29 @@ def _done_answer(request_id: int, command: CommandRecord, replayed: bool) -> Ans
     return new_tuple(Answer, fields)
 
 
-class _ClientSink(ProposalSink):
-    """Answers clients with the results of their entries."""
+class _SubmissionSink(ProposalSink):
+    """Answers submissions of commands, at the stage that each client chose to wait for."""
 
     def __init__(self, service: ClientAnswers) -> None:
         self._service = service
 
     def refused(self, keys: Sequence[Key], code: str, leader: str) -> None:
         self._service.admission.release(keys)
-        self._service.refused(keys, code, leader)
-
-    def applied(self, keys: Sequence[Key], entries: Sequence[Entry], results: Sequence[Any]) -> None:
-        self._service.admission.release(keys)
-        answers = self._service._answers
-        for (connection, request_id, _), entry, result in zip(keys, entries, results, strict=True):
-            body = result if type(result) is bytes else b""
-            fields = (request_id, _DONE, entry.index, entry.term, False, "", body, "", "")
-            answers[connection].append(new_tuple(Answer, fields))
+        self._service._frames.refused(keys, code, leader)
 
     def lost(self, keys: Sequence[Key]) -> None:
         self._service.admission.release(keys)
-        keys = [key for key in keys if key[_WAIT] != _UNTIL_ACCEPTED]
-        self._service.answer_all(keys, AnswerStatus.RETRY, "LEADERSHIP_LOST", "")
+        self._service._frames.lost([key for key in keys if key[_WAIT] != _UNTIL_ACCEPTED])
 
     def unknown(self, keys: Sequence[Key]) -> None:
         self._service.admission.release(keys)
-        keys = [key for key in keys if key[_WAIT] != _UNTIL_ACCEPTED]
-        self._service.answer_all(keys, AnswerStatus.UNKNOWN, "OUTCOME_UNKNOWN", _UNCOMMITTED)
-
-
-class _SubmissionSink(_ClientSink):
-    """Answers submissions of commands, at the stage that each client chose to wait for."""
+        self._service._frames.unknown([key for key in keys if key[_WAIT] != _UNTIL_ACCEPTED])
 
     def accepted(self, keys: Sequence[Key], first_index: int, term: int) -> None:
         for index, (connection, request_id, wait) in enumerate(keys, first_index):
             if wait == _UNTIL_ACCEPTED:
                 answer = Answer(request_id, _DONE, index, term, False, "accepted", b"", "", "")
-                self._service.queue(connection, answer)
+                self._service._frames.queue(connection, answer)
                 self._service._loop.wake()
 
     def applied(self, keys: Sequence[Key], entries: Sequence[Entry], results: Sequence[Any]) -> None:

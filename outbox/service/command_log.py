@@ -10,6 +10,8 @@ from enum import StrEnum
 from typing import Any
 
 from ...base.logs import get_logger
+from ...base.redaction import code_in
+from ...base.values import suggested
 from ...raft.core.events import Role
 from ...raft.node.loop import RaftLoop
 from ...raft.node.observers import LoopObserver
@@ -122,7 +124,8 @@ def line_of(command: CommandRecord) -> dict[str, Any]:
         "attempts": command.attempt,
         "failures": command.failures,
         "token": "" if command.token is None else str(command.token),
-        "error": command.error,
+        "error": code_in(command.error),
+        **({"next_step": suggested("command show", command.operation_id)} if command.error else {}),
         **{f"{state.value.replace('-', '_')}_s": round(seconds, 6) for state, seconds in spent.items()},
         "total_s": round(max(command.rows[-1].time_ns - command.submitted_ns, 0) / 1e9, 6),
     }

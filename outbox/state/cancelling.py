@@ -11,6 +11,7 @@ from bisect import bisect_right
 from ...raft.core.entry import Entry
 from .codec import BeginCancel, EndCancel
 from .record import CommandRecord
+from .runs import run_index
 from .state import OutboxState
 from .state_digest import record_hash, sum_of
 
@@ -27,7 +28,7 @@ def apply_end_cancel(state: OutboxState, entry: Entry, end: EndCancel) -> None:
 
 def is_selected(command: CommandRecord, begun_at: int, selection: BeginCancel) -> bool:
     """Whether the selection includes the command. A command that was redriven or redone afterwards is excluded."""
-    return command.lane_position < begun_at and bisect_right(selection.bounds, command.index) % 2 == 1
+    return bisect_right(selection.bounds, command.index) % 2 == 1 and run_index(command) < begun_at
 
 
 def is_being_cancelled(state: OutboxState, command: CommandRecord) -> bool:

@@ -14,9 +14,11 @@ import msgspec
 
 from ...base.errors import CommandInvalid, UnknownEntry
 from ...base.metadata import NO_METADATA, CarriesMetadata, add_trace, check_metadata, plain_metadata
+from ...base.names import check_name
 from ...base.token import FencingToken
-from ...base.values import UNPRINTABLE, InvalidValue, check_limits
+from ...base.values import InvalidValue, check_limits
 from ...raft.core.entry import new_tuple
+from .command_state import CommandState
 from .loss_table import LossStatus, Lost
 from .on_end import FOLLOW_UP_PREFIX, OnEnd, OnEndInLane, is_follow_up_id
 from .receipt import RECEIPT_BYTES
@@ -49,6 +51,7 @@ BEGIN_CANCEL = 23
 END_CANCEL = 24
 LATE = 25
 DISMISS = 26
+LOST_ENDING = 27
 
 INTERVENTIONS = {
     CANCEL: "cancel",
@@ -190,12 +193,14 @@ class Cancel(NamedTuple):
 
 
 class Redrive(NamedTuple):
-    """Retries a dead letter under the same id, at the end of its lane."""
+    """Retries a dead letter under the same id."""
 
     operation_id: str
     note: str
     unless_cancelled: bool = False
     """Whether a request to cancel the command prevails. Needs feature level 5."""
+    in_place: bool = False
+    """Whether a dead letter keeps its lane position, instead of going to the end of its lane. Needs feature level 9."""
 
 
 class Retry(NamedTuple):
@@ -400,6 +405,19 @@ class Dismiss(NamedTuple):
     note: str
 
 
+class LostEnding(NamedTuple):
+    """The last state that a source has kept for a command which the restored log lacks. Needs feature level 9."""
+
+    operation_id: str
+    digest: bytes
+    incarnation: int
+    state: CommandState
+    error: str
+    cancel: bool
+    """Whether somebody had asked to cancel the command."""
+    discarded: bool
+
+
 class Tick(NamedTuple):
     """An empty entry, which only advances cluster time."""
 
@@ -419,6 +437,13 @@ class Retention(NamedTuple):
     """The maximum age since finishing, in cluster time; 0 for no limit."""
     ended_max: int = 0
     """The maximum number of finished commands to keep; 0 for no limit."""
+    reuse_after_ns: int = 0
+    """The age since finishing at which a forgotten command's id may be used again; 0 for never. From level 9."""
+
+    @property
+    def stored(self) -> tuple[int, ...]:
+        """The fields that are encoded. Older versions lack the last one."""
+        return tuple(self if self.reuse_after_ns else self[:2])
 
     @property
     def age_limit_ns(self) -> int:
@@ -453,6 +478,7 @@ OutboxEntry = (
     | Replace
     | Late
     | Dismiss
+    | LostEnding
 )
 
 _ENCODER = msgspec.msgpack.Encoder()
@@ -483,6 +509,7 @@ _KIND_OF: dict[type, int] = {
     Replace: REPLACE,
     Late: LATE,
     Dismiss: DISMISS,
+    LostEnding: LOST_ENDING,
 }
 _HEADS = {kind: bytes((FORMAT_VERSION, kind)) for kind in _KIND_OF.values()}
 _DECODERS: dict[bytes, msgspec.msgpack.Decoder[Any]] = {
@@ -529,7 +556,10 @@ def encode(entry: OutboxEntry) -> bytes:
         return SUBMIT_HEAD + _ENCODER.encode(entry)
     if type(entry) is Enqueue and not entry.follow_up_id:
         return _HEADS[ENQUEUE] + _ENCODER.encode(())
-    if isinstance(entry, (Cancel, Redrive, Definitions)) and not entry[-1]:  # Older versions lack the last field.
+    if isinstance(entry, Redrive) and not (entry.unless_cancelled or entry.in_place):
+        return _HEADS[REDRIVE] + _ENCODER.encode(entry[:2])
+    # Older versions lack the last field of these.
+    if isinstance(entry, (Cancel, Redrive, Definitions, Retention)) and not entry[-1]:
         return _HEADS[_KIND_OF[type(entry)]] + _ENCODER.encode(entry[:-1])
     return _HEADS[_KIND_OF[type(entry)]] + _ENCODER.encode(entry)
 
@@ -638,17 +668,6 @@ def check_sizes(command: Command) -> None:
 def check_note(note: str) -> None:
     """Raise :class:`CommandInvalid` unless an operator's note can be printed and is not too long."""
     check_name("note", note, NOTE_BYTES_MAX, required=False)
-
-
-def check_name(what: str, value: str, limit: int, *, required: bool) -> None:
-    if required and not value:
-        raise CommandInvalid(f"{what} is empty")
-    # This check comes first because it rejects lone surrogates, which encode() below would raise on.
-    if not value.isprintable() and UNPRINTABLE.search(value):
-        raise CommandInvalid(f"{what} {value[:limit]!r} has characters that cannot be printed")
-    # A character has at most four bytes, so short names need no encoding.
-    if len(value) * 4 > limit and len(value.encode()) > limit:
-        raise CommandInvalid(f"{what} of {len(value.encode())} bytes; the limit is {limit} bytes")
 
 
 def digest(command: Command) -> bytes:

@@ -46,6 +46,11 @@ def contradiction_of(command: CommandRecord, position: int) -> Contradiction | N
     return Contradiction(command.operation_id, command.resource, CommandState(ending.state), is_repeated)
 
 
+def was_contradicted(command: CommandRecord) -> bool:
+    """Whether an attempt has succeeded after the command's ending, even if an operator has dismissed that."""
+    return _has_note(command, _CONTRADICTED)
+
+
 def apply_late(state: OutboxState, entry: Entry, late: Late) -> None:
     for operation_id, position, attempt, result in late.rows:
         command = attempted_command(state, operation_id, position)
@@ -65,7 +70,7 @@ def apply_late(state: OutboxState, entry: Entry, late: Late) -> None:
 
 def apply_dismiss(state: OutboxState, entry: Entry, dismiss: Dismiss) -> None:
     command = state.commands.get(dismiss.operation_id)
-    if _remove(state, dismiss.operation_id) and command is not None and _has_note(command, _CONTRADICTED):
+    if _remove(state, dismiss.operation_id) and command is not None and was_contradicted(command):
         _add_note(state, entry, command, f"contradiction dismissed: {dismiss.note}".rstrip(": "), command.maybe_applied)
 
 

@@ -8,20 +8,26 @@ only the id and the position of what waits, and a replay by a newer program cann
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 
 from msgspec.structs import replace
 
+from ...base.levels import LATE_CANCEL_LEVEL
 from ...raft.core.entry import Entry, new_tuple
 from .bookkeeping import begin_change, expand, finish_change
 from .codec import Command, Enqueued, Place
 from .command_state import CommandState
 from .lifecycle import SubmitResult
+from .lost_endings import end_as_before
 from .receipt import machine_receipt
 from .record import CommandRecord, RecordOfRow
 from .retention import is_expired
 from .state import OutboxState
 from .state_digest import follow_up_hash, sum_of
+
+_OF_ENDING = re.compile(r"(ending|timer)-[0-9a-f]{32}-\d+")
+"""Matches the default ids of an ending's commands. Only a repeat of that ending enqueues such an id again."""
 
 
 def default_id(index: int, time_ns: int, number: int) -> str:
@@ -48,10 +54,14 @@ def apply_place(state: OutboxState, entry: Entry, place: Place) -> SubmitResult 
     if enqueued.cancels:
         return None
     if (known := state.commands.get(enqueued.id)) is not None:
-        if not enqueued.error and known.is_command(command_of(enqueued)):
+        if known.cancel_ns and state.level >= LATE_CANCEL_LEVEL and not _OF_ENDING.fullmatch(enqueued.id):
+            # As a repeat, this work would neither run nor end, and the machine would wait for it for ever.
+            enqueued = _renamed(state, enqueued, "cannot be used again after its cancellation")
+        elif not enqueued.error and known.is_command(command_of(enqueued)):
             return SubmitResult(known, True, False)
-        enqueued = _renamed(state, enqueued, f"belongs to another command, at index {known.index}")
-    elif state.forgotten_ids_ns and is_expired(state, enqueued.id):
+        else:
+            enqueued = _renamed(state, enqueued, f"belongs to another command, at index {known.index}")
+    elif is_expired(state, enqueued.id):
         enqueued = _renamed(state, enqueued, "is older than the retention, so it may already have been executed")
     command = record_of(enqueued, entry.index)
     if enqueued.not_before_ns or enqueued.deadline_ns or enqueued.metadata:
@@ -59,6 +69,8 @@ def apply_place(state: OutboxState, entry: Entry, place: Place) -> SubmitResult 
         state.hash_sum = sum_of(state.hash_sum)
     state.place_record(command)
     if not enqueued.error:
+        if state.lost_endings and end_as_before(state, entry, command):
+            return [command]
         result: SubmitResult = new_tuple(SubmitResult, (command, False, False))
         return result
     begin_change(state, command)

@@ -23,7 +23,7 @@ from .state import FollowUp, OutboxState
 _TAG = "57ab1e1d"
 """Eight digits in the middle of every stable id, which tell it from a positional one."""
 _TAG_AT = len(FOLLOW_UP_PREFIX) + 12
-_DEV_INCARNATIONS_FROM = 1 << 32
+DEV_INCARNATIONS_FROM = 1 << 32
 """``fencepost dev`` makes the incarnation of each new log from the time. Its runs must not share follow-up ids."""
 _TRIMMED_MAX = 8
 """A full history drops old rows. A follow-up is still found if up to this many earlier endings in the same state have
@@ -54,7 +54,7 @@ def _identity(state: OutboxState, command: CommandRecord) -> str:
     if time_in_id_ns(name) and has_uuid_variant(name):
         return command.digest.hex()  # A UUIDv7 cannot be reused: it is refused once its command is forgotten.
     first = state.incarnations[0][1] if state.incarnations else 0
-    return f"{command.digest.hex()}:{state.rounds.of(command.index)}:{first if first >= _DEV_INCARNATIONS_FROM else 0}"
+    return f"{command.digest.hex()}:{state.rounds.of(command.index)}:{first if first >= DEV_INCARNATIONS_FROM else 0}"
 
 
 def _positional_id(state: OutboxState, command_id: str, ending: HistoryRow) -> str:

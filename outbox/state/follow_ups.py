@@ -1,4 +1,4 @@
-"""Follow-up commands: one for each ending of a command whose effect has ``on_end`` (docs/reference/lifecycle.md).
+"""Follow-up commands: one for each ending of a command whose effect has ``on_end`` (docs/lifecycle.md).
 
 A follow-up is created by the entry that ends its command. It cannot take that entry's index, because one entry ends
 many commands, and everything from the archive to the resources' ledgers needs one index per command. So it waits in a
@@ -27,6 +27,7 @@ from .enqueued import record_of
 from .follow_up_ids import follow_up_id_of, is_stable_id, new_follow_up_id
 from .lifecycle import SubmitResult
 from .loss_table import LossStatus, Lost
+from .lost_endings import end_as_before
 from .on_end import FOLLOW_UP_PREFIX, OnEndInLane, by_effect, is_follow_up_id
 from .record import AT_REST, TERMINAL, CommandRecord, HistoryRow, attach_metadata
 from .state import FollowUp, OutboxState
@@ -207,7 +208,7 @@ def enqueue_entry(follow_up: FollowUp) -> Enqueue:
     return Enqueue(follow_up.id, _is_json(follow_up.request), _is_json(follow_up.result))
 
 
-def apply_enqueue(state: OutboxState, entry: Entry, enqueue: Enqueue) -> SubmitResult | None:
+def apply_enqueue(state: OutboxState, entry: Entry, enqueue: Enqueue) -> SubmitResult | list[CommandRecord] | None:
     follow_up = next((each for each in state.index_queue.values() if isinstance(each, FollowUp)), None)
     if follow_up is None or enqueue.follow_up_id not in ("", follow_up.id):
         return None
@@ -219,7 +220,7 @@ def apply_enqueue(state: OutboxState, entry: Entry, enqueue: Enqueue) -> SubmitR
         command.operation_id += "+"
     state.hash_sum = sum_of(state.hash_sum - follow_up_hash(follow_up) + command_hash_sum(command))
     state.place_record(command)
-    return SubmitResult(command, False, False)
+    return [command] if end_as_before(state, entry, command) else SubmitResult(command, False, False)
 
 
 def _command_of(state: OutboxState, follow_up: FollowUp, enqueue: Enqueue, index: int = 0) -> CommandRecord:

@@ -50,6 +50,9 @@ from .tables import ID_PARTS, INDEX_BITS
 from .transitions import STRENGTH, TAKE_OVER_BY_GUARANTEE, TRANSITIONS, AttemptVerdict, Trigger
 from .uncertainty import Doubt, may_have_been_applied
 
+TOOK_OVER = "took over from token"
+"""Part of the history note of an attempt that was lost with its leader. It is replicated, so it cannot be reworded."""
+
 _COMMITTED = CommandState.COMMITTED
 _DISPATCHED = CommandState.DISPATCHED
 _SUCCEEDED = CommandState.SUCCEEDED
@@ -99,7 +102,7 @@ def apply_command(state: OutboxState, entry: Entry, command: Command) -> SubmitR
         # Deduplicate on apply: two leaders may have accepted the same id, and all replicas must agree.
         reused = not known.is_command(command)
         return SubmitResult(known, not reused, reused)
-    if state.forgotten_ids_ns and is_expired(state, operation_id):
+    if is_expired(state, operation_id):
         return Expired(operation_id)
     index, time_ns = entry.index, entry.time_ns
     record = CommandRecord(
@@ -133,6 +136,7 @@ def apply_new_commands(state: OutboxState, entries: list[Entry], results: list[A
     decode, archived = UNTIMED_DECODER.decode, state.archive.may_hold
     by_id, by_index, mask = state.by_id.parts, state.by_index.parts, ID_PARTS - 1
     old_ids = id_bound(state.forgotten_ids_ns) if state.forgotten_ids_ns else ""
+    forgotten = state.forgotten_ids.get if state.forgotten_ids.count else None
     current, part_end = None, 0
     created: dict[str, list[CommandRecord]] = {}
     for position in range(len(results), len(entries)):
@@ -151,6 +155,8 @@ def apply_new_commands(state: OutboxState, entries: list[Entry], results: list[A
         if operation_id in ids or (archived(operation_id) and state.archive.get(operation_id)):
             break
         if operation_id <= old_ids and is_expired(state, operation_id):
+            break
+        if forgotten and forgotten(operation_id) is not None:
             break
         if resource != current:
             state.counts_of(resource)  # This creates the tables of a new resource.
@@ -302,11 +308,12 @@ def _fail(state: OutboxState, entry: Entry, token: FencingToken, command: Comman
     if after is None or command.state is not _DISPATCHED or (command.attempt, command.token) != (row.attempt, token):
         return False
     begin_change(state, command)
-    command.error = row.error
+    if command.error != row.error:  # Otherwise the rows of a long history share one string.
+        command.error = row.error
     command.failures += trigger in _FAILURES
     command.maybe_applied |= row.verdict in _MAYBE_APPLIED
     command.maybe_applied &= row.verdict not in _NEVER_APPLIED
-    note = row.error
+    note = command.error
     if trigger is Trigger.DROP:
         command.cancel_ns = command.cancel_ns or entry.time_ns
     if command.cancel_ns and after in _OPEN:
@@ -365,7 +372,7 @@ def apply_activation(state: OutboxState, entry: Entry, activation: Activation) -
         ):
             # The command may have been applied, and its cancel request forbids another attempt.
             after = CommandState.IN_DOUBT
-        note = f"{activation.holder} took over from token {command.token}"
+        note = f"{activation.holder} {TOOK_OVER} {command.token}"
         finish_change(state, entry, command, after, command.attempt, token, note)
         changed.append(command)
     in_doubt = sum(1 for command in changed if command.state is CommandState.IN_DOUBT)

@@ -63,7 +63,7 @@ def apply_abandon(state: OutboxState, entry: Entry, abandon: Abandon) -> list[Co
         else:
             put_loss(state, replace(loss, status=LossStatus.ABANDONED))
             note = f"{_ROW_WAS_LOST}: {abandon.note}".rstrip(": ")
-            changed += apply_cancel(state, entry, Cancel(name, abandon.token, False, note, True))
+            changed += apply_cancel(state, entry, Cancel(name, abandon.token, False, note, True), marks_id=False)
     return changed
 
 

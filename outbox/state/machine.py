@@ -13,7 +13,7 @@ from typing import Any
 
 from google_crc32c import extend as crc_extend
 
-from ...base.levels import FENCED_TERMS_LEVEL, RUNS_LEVEL
+from ...base.levels import FENCED_TERMS_LEVEL, FORGOTTEN_IDS_LEVEL, RUNS_LEVEL, STABLE_IDS_LEVEL
 from ...raft.core.contents import Contents
 from ...raft.core.entry import Entry
 from . import (
@@ -24,6 +24,7 @@ from . import (
     follow_ups,
     lifecycle,
     losses,
+    lost_endings,
     operator_requests,
     replacement,
     retention,
@@ -38,8 +39,6 @@ from .state_digest import digest_of
 __all__ = ["Expired", "OutboxMachine", "SubmitResult"]
 
 _NEVER = 1 << 64
-_ENDING_NOTHING = (codec.DISPATCH, codec.PLACE)
-"""Like a submission, these entries give the retention nothing new to forget."""
 _data = attrgetter("data")
 
 _RULES: dict[int, Callable[[OutboxState, Entry, Any], Any]] = {
@@ -69,7 +68,12 @@ _RULES: dict[int, Callable[[OutboxState, Entry, Any], Any]] = {
     codec.REDO: losses.apply_redo,
     codec.LATE: contradictions.apply_late,
     codec.DISMISS: contradictions.apply_dismiss,
+    codec.LOST_ENDING: lost_endings.apply_lost_ending,
 }
+
+
+def _is_redrive(entry: Entry) -> bool:
+    return entry.data[1:2] == bytes([codec.REDRIVE])
 
 
 class OutboxMachine(OutboxState):
@@ -99,6 +103,8 @@ class OutboxMachine(OutboxState):
                 results.append(_RULES[entry.data[1]](self, entry, decoded))
                 if (self.on_end or self.losses.by_number) and type(results[-1]) is list:
                     follow_ups.create_follow_ups(self, entry, results[-1])
+                if self.put_back and not any(_is_redrive(each) for each in entries[start + 1 : start + 2]):
+                    self._sort_put_back()
             entry = entries[len(results) - 1]
             if self.compact:
                 self.inputs = reduce(crc_extend, map(_data, entries[start : len(results)]), self.inputs)
@@ -107,12 +113,20 @@ class OutboxMachine(OutboxState):
             self.last_applied = entry.index
             if entry.time_ns > self.cluster_time_ns:
                 self.cluster_time_ns = entry.time_ns
-            if not submission and entry.data[1] not in _ENDING_NOTHING:
+            # A new command or an attempt gives the retention nothing new to forget.
+            is_placed = entry.data[1] == codec.PLACE and type(results[-1]) is not list
+            if not (submission or is_placed or entry.data[1] == codec.DISPATCH):
                 due_ns = retention.next_due_ns(self) or _NEVER
             if due_ns <= self.cluster_time_ns:
                 retention.forget_old(self)
                 due_ns = retention.next_due_ns(self) or _NEVER
         return results
+
+    def _sort_put_back(self) -> None:
+        """Sort once for a whole series of redrives, or a thousand of them would stall the node for seconds."""
+        for resource in dict.fromkeys(each.resource for each in self.put_back):
+            self.sort_pending(resource, recount=any(each.not_before_ns > each.submitted_ns for each in self.put_back))
+        self.put_back.clear()
 
     def take(self, commands: Iterable[codec.Enqueued]) -> None:
         """Queue what the application's state machine has enqueued. Call this as part of applying its entry."""
@@ -126,6 +140,10 @@ class OutboxMachine(OutboxState):
             # A node that has loaded a snapshot lacks some of these, and all nodes must store the same.
             self.runs.clear()
             self.last_endings.clear()
+        # Stable ids may have begun only a moment ago, when a leader raised the cluster to the floor.
+        is_recent = self.level < STABLE_IDS_LEVEL or self.rounds.current < 2
+        if self.incarnations and is_recent and self.level < FORGOTTEN_IDS_LEVEL <= level:
+            self.stable_ids_ns = self.cluster_time_ns
         self.level = level
 
     def remembers_from(self) -> int:
@@ -143,7 +161,7 @@ class OutboxMachine(OutboxState):
 
     def snapshot(self) -> Contents:
         """The current state as chunks. The chunks may be read later and on another thread, while the state changes."""
-        return Contents(list(self.archive.volumes), CapturedChunks(self))
+        return Contents([*self.archive.volumes, *self.forgotten_ids.volumes], CapturedChunks(self))
 
     prepare = staticmethod(load)
 

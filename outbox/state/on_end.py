@@ -1,4 +1,4 @@
-"""The ``on_end`` setting of an effect, and the form of a follow-up's id (docs/reference/lifecycle.md)."""
+"""The ``on_end`` setting of an effect, and the form of a follow-up's id (docs/lifecycle.md)."""
 
 from __future__ import annotations
 

@@ -8,12 +8,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from ...base.levels import AMENDMENT_LEVEL, DOUBT_LEVEL, REVIVAL_LEVEL, VERDICTS_LEVEL
+from ...base.levels import AMENDMENT_LEVEL, DOUBT_LEVEL, LATE_CANCEL_LEVEL, REVIVAL_LEVEL, VERDICTS_LEVEL
 from ...raft.core.entry import Entry
 from . import earlier_levels
 from .bookkeeping import begin_change, finish_change, is_current
 from .codec import CANCEL, DISCARD, RESOLVE, Cancel, Discard, Expiry, Many, Redrive, Resolve, Retry, unknown_entry
 from .command_state import CommandState
+from .confirmations import apply_confirmation
 from .corrections import correct_result
 from .follow_ups import overtaken_by
 from .loss_table import LossStatus, Lost
@@ -21,6 +22,7 @@ from .on_end import is_timer
 from .receipt import was_invalid
 from .record import TERMINAL, CommandRecord
 from .revival import amend, dismiss, may_be_revived, revive
+from .runs import REDRIVEN
 from .state import OutboxState
 from .transitions import TRANSITIONS, Ruling, Trigger
 from .uncertainty import may_have_been_applied
@@ -35,11 +37,16 @@ _DEAD = CommandState.DEAD
 _FINDINGS = frozenset(int(finding) for finding in Ruling)
 
 
-def apply_cancel(state: OutboxState, entry: Entry, cancel: Cancel) -> list[CommandRecord]:
+def apply_cancel(state: OutboxState, entry: Entry, cancel: Cancel, *, marks_id: bool = True) -> list[CommandRecord]:
+    """With ``marks_id``, even a command that cannot run again records the request.
+
+    Later work under its id is then refused, which would otherwise be dropped as a repeat.
+    """
     command = state.commands.get(cancel.operation_id)
     if command is None or not is_current(state, entry, command.resource, cancel.token):
         return []
-    if command.state in TERMINAL and would_keep_cancel(state, command):
+    marks_id = marks_id and not command.cancel_ns and state.level >= LATE_CANCEL_LEVEL
+    if command.state in TERMINAL and (marks_id or would_keep_cancel(state, command)):
         amend(state, entry, command, cancel_ns=entry.time_ns)
         return []
     if command.state is _IN_DOUBT and not (cancel.also_in_doubt or would_keep_cancel(state, command)):
@@ -113,6 +120,7 @@ def apply_redrive(state: OutboxState, entry: Entry, redrive: Redrive) -> list[Co
         return []
     if (redrive.unless_cancelled and command.cancel_ns) or was_invalid(command.receipt):
         return []
+    in_place = redrive.in_place and command.state is _DEAD
     if command.state is _DEAD:
         del state.dead[command.resource][command.index]
     elif state.level >= REVIVAL_LEVEL and may_be_revived(command, state.level):
@@ -120,13 +128,16 @@ def apply_redrive(state: OutboxState, entry: Entry, redrive: Redrive) -> list[Co
     else:
         return []
     begin_change(state, command)
-    run_again(state, entry, command, f"redriven: {redrive.note}".rstrip(": "))
+    run_again(state, entry, command, f"{REDRIVEN}: {redrive.note}".rstrip(": "), in_place=in_place)
     return [command]
 
 
-def run_again(state: OutboxState, entry: Entry, command: CommandRecord, note: str) -> None:
-    """Finish the change that puts an ended command at the end of its lane."""
-    command.lane_position = entry.index
+def run_again(state: OutboxState, entry: Entry, command: CommandRecord, note: str, *, in_place: bool = False) -> None:
+    """Finish the change that puts an ended command at the end of its lane, or back at its old position."""
+    if in_place:
+        state.put_back.append(command)
+    else:
+        command.lane_position = entry.index
     command.failures = command.lost_attempts = 0
     command.deadline_ns = command.cancel_ns = command.finished_ns = 0
     command.maybe_applied = False
@@ -157,6 +168,9 @@ def apply_resolve(state: OutboxState, entry: Entry, resolve: Resolve) -> list[Co
     if resolve.finding not in _FINDINGS:
         raise unknown_entry(f"resolution at index {entry.index} with finding {resolve.finding}")
     command = state.commands.get(resolve.operation_id)
+    if command is not None and resolve.finding == Ruling.CONFIRMED:
+        apply_confirmation(state, entry, command, resolve)
+        return []
     if command is not None and resolve.token is None and resolve.finding == Ruling.DONE and resolve.result:
         correct_result(state, entry, command, resolve)
     mistaken = command is not None and command.state is _DEAD and resolve.finding == Ruling.DONE

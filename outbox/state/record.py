@@ -74,7 +74,7 @@ class CommandRecord(Struct, array_like=True, eq=False, gc=False, forbid_unknown_
     rows: list[HistoryRow] = field(default_factory=list)
     """The stored history. A compact record shares this list with its batch, so the list is then never mutated."""
     lane_position: int = 0
-    """The command's position in its lane: the log index of its submission, or of its latest redrive."""
+    """The command's position in its lane: the log index of its submission, or of the entry that moved it."""
     not_before_ns: int = 0
     deadline_ns: int = 0
     cancel_ns: int = 0

@@ -25,6 +25,7 @@ from .uncertainty import Doubt, IncarnationStart, incarnation_start, may_have_be
 
 REPLACEMENTS_MAX = 9
 """The longest chain of replacements that is followed from one id."""
+MAY_BE_REDRIVEN = "it may have been redriven before a restore"
 
 _DEAD, _FAILED, _SUCCEEDED = CommandState.DEAD, CommandState.FAILED, CommandState.SUCCEEDED
 
@@ -79,9 +80,9 @@ def why_irreplaceable(state: OutboxState, original: CommandRecord, new: Command,
     was_lost = original.operation_id in state.losses.by_id[Lost.EFFECT]
     if was_lost or any(row.state == _SUCCEEDED for row in original.rows):
         return "it had succeeded before it was redone"
-    if doubt := may_have_been_applied(state, original, start.term, start):
-        is_restore = doubt is Doubt.RESTORE
-        return "it may have been redriven before a restore" if is_restore else "an attempt may have been applied"
+    # Only the leader knows whether a ledger has ruled out a lost id, so it checks that before a client sends the entry.
+    if (doubt := may_have_been_applied(state, original, start.term, start)) not in (Doubt.NONE, Doubt.LOST_ID):
+        return MAY_BE_REDRIVEN if doubt is Doubt.RESTORE else "an attempt may have been applied"
     errors = (original.error, *(row.note for row in original.rows))
     if any(each.startswith(FROM_THE_LEDGER) or KEY_REUSED in each for each in errors):
         return "the resource may have executed another command with its id"
@@ -94,6 +95,16 @@ def replacement_ids(operation_id: str) -> list[str]:
     while len(found) < REPLACEMENTS_MAX and (operation_id := replacement_id(operation_id)):
         found.append(operation_id)
     return found
+
+
+def may_have_been_replaced(state: OutboxState, operation_id: str, start: IncarnationStart, now_ns: int) -> bool:
+    """Whether a client's command may have a replacement that a restore has lost.
+
+    That is assumed for one retention period, in which clients resubmit what was lost. It is not assumed for good,
+    because every new id that is no UUIDv7 would then cost a look-up in a ledger, or an operator's word.
+    """
+    is_over = 0 < state.retention.age_limit_ns < now_ns - start.time_ns
+    return not is_over and start.may_have_lost(operation_id, now_ns)
 
 
 def generations_of(state: OutboxState, operation_id: str) -> list[CommandRecord]:

@@ -1,5 +1,7 @@
 """Forgets finished commands by age or by count. Commands that are unfinished or wait for an operator are always kept.
 
+From feature level 9, the id of a forgotten command is kept as a hash, so that the command cannot run again.
+
 Commands that finished at the same time are forgotten together, so their order need not survive a snapshot.
 
 Forgetting a command leaves its bytes in the first volume of the archive, which may stay in use for weeks. So from
@@ -13,6 +15,7 @@ from itertools import takewhile
 
 from ...base.levels import (
     FAILED_FOLLOW_UPS_LEVEL,
+    FORGOTTEN_IDS_LEVEL,
     PURGE_LEVEL,
     SCHEDULED_IDS_LEVEL,
     STABLE_IDS_LEVEL,
@@ -21,10 +24,11 @@ from ...base.levels import (
 from ...raft.core.entry import Entry
 from .blocks import Run
 from .bookkeeping import drop_loss
-from .codec import Retention
-from .operation_id import believed_time_ns, has_uuid_variant, latest_believed_ns, time_in_id_ns
+from .codec import SUSPENDED, Retention
+from .forgotten_ids import DAY_NS, could_return
+from .operation_id import has_uuid_variant, latest_believed_ns, time_in_id_ns
 from .record import CommandRecord
-from .state import OutboxState, Purge
+from .state import OutboxState, Purge, Spared
 from .state_digest import command_hash_sum, hidden_hash, record_hash, sum_of
 
 COUNT_AGE_NS = 600 * 1_000_000_000
@@ -33,6 +37,12 @@ COUNT_AGE_NS = 600 * 1_000_000_000
 AFTER_REPAIR_NS = 600 * 1_000_000_000
 """Nothing is forgotten while a loss is open, or for this long afterwards. A repair needs the commands, and the rows
 that have waited for the repair must still be recognised as repeats.
+"""
+
+SPARED_NS = 7 * DAY_NS
+"""A ledger keeps a command for at least this long after the cluster has forgotten it, unless the retention is as short.
+
+Under load, the count limit forgets commands within hours. Last night's backup would otherwise execute them again.
 """
 
 FORGOTTEN_AT_ONCE = 64
@@ -56,16 +66,24 @@ def apply_retention(state: OutboxState, entry: Entry, retention: Retention) -> N
 
 
 def is_expired(state: OutboxState, operation_id: str) -> bool:
-    """Whether the timestamp in an unknown id is so old that the cluster may have had the command and forgotten it."""
-    if not 0 < time_in_id_ns(operation_id) <= state.forgotten_ids_ns:
-        return False
-    return state.level < UUID_VARIANT_LEVEL or has_uuid_variant(operation_id)
+    """Whether the cluster may have had a command with this unknown id, and forgotten it. May read the disk."""
+    is_old = 0 < time_in_id_ns(operation_id) <= state.forgotten_ids_ns
+    if is_old and (state.level < UUID_VARIANT_LEVEL or has_uuid_variant(operation_id)):
+        return True
+    return state.forgotten_ids.count > 0 and state.forgotten_ids.get(operation_id) is not None
 
 
 def next_due_ns(state: OutboxState) -> int:
     """The cluster time at which :func:`forget_old` next has work; 0 if it has none."""
-    forgetting_ns, purge_ns = _forgetting_due_ns(state), _purge_due_ns(state)
-    return min(forgetting_ns, purge_ns) if forgetting_ns and purge_ns else forgetting_ns or purge_ns
+    return min(filter(None, (_forgetting_due_ns(state), _purge_due_ns(state), _freeing_due_ns(state))), default=0)
+
+
+def _freeing_due_ns(state: OutboxState) -> int:
+    """The cluster time at which forgotten ids may next be used again; 0 if never."""
+    retention = state.retention
+    if not retention.reuse_after_ns or not state.forgotten_ids.count or retention.window_ns >= SUSPENDED:
+        return 0
+    return state.forgotten_ids.oldest_end_ns() + retention.reuse_after_ns
 
 
 def _purge_due_ns(state: OutboxState) -> int:
@@ -98,6 +116,13 @@ def forgotten_until_ns(state: OutboxState) -> int:
     return min(latest_ns, _oldest_ns(state)) if state.archive.count or state.ended else latest_ns
 
 
+def prunable_below(state: OutboxState, remembered_from: int) -> int:
+    """The log index below which no ledger needs a command any more, not even for a restore."""
+    # A ledger that still had an id would take its intended reuse for a repeat.
+    is_short = 0 < state.retention.age_limit_ns <= SPARED_NS or state.retention.reuse_after_ns
+    return remembered_from if is_short or state.level < FORGOTTEN_IDS_LEVEL else state.spared.prunable
+
+
 def forget_old(state: OutboxState) -> None:
     """Forget the commands whose retention has ended, and purge the archive if a purge is due."""
     enough, last_ns = state.forgotten + FORGOTTEN_AT_ONCE, -1
@@ -106,19 +131,33 @@ def forget_old(state: OutboxState) -> None:
         if ended_ns != last_ns and (state.forgotten >= enough or not _is_due(state, _forgetting_due_ns(state))):
             break
         last_ns = ended_ns
-        count, time_ns = forget_run(state) if state.archive.count else _forget_resident(state)
-        state.forgotten += count
-        if ended_ns >= state.rounds.began_ns and state.incarnations and state.level >= STABLE_IDS_LEVEL:
-            state.rounds = state.rounds.next(state.last_applied, state.cluster_time_ns, state.lowest_remembered)
+        ids, judged_ns = forget_run(state) if state.archive.count else _forget_resident(state)
+        state.forgotten += len(ids)
         # An outdated copy of a redriven command is not counted as forgotten, but removing it uses up the budget too.
-        enough -= not count
-        if time_ns > state.forgotten_ids_ns:
-            state.forgotten_ids_ns = time_ns
+        enough -= not ids
+        state.forgotten_ids_ns = max(state.forgotten_ids_ns, latest_believed_ns(ids, judged_ns))
+        if state.level >= FORGOTTEN_IDS_LEVEL:
+            state.forgotten_ids.keep([each for each in ids if could_return(each, judged_ns)], ended_ns)
+        else:
+            _note_free_ids(state, ended_ns)
+    if _is_due(state, _freeing_due_ns(state)):
+        until_ns = state.cluster_time_ns - state.retention.reuse_after_ns
+        _note_free_ids(state, min(until_ns, state.forgotten_ids.last_ns))
+        state.forgotten_ids.free_until(until_ns)
+    state.forgotten_ids.settle()
+    if state.forgotten_ids.last_ns and state.cluster_time_ns >= state.spared.since_ns + SPARED_NS:
+        state.spared = Spared(state.spared.next, state.lowest_remembered, state.cluster_time_ns)
     # If more commands are due to be forgotten, postpone the purge until they are. Otherwise their bytes would stay on
     # disk for another interval.
     if _is_due(state, _purge_due_ns(state)) and not _is_due(state, _forgetting_due_ns(state)):
         state.hash_sum = sum_of(state.hash_sum + state.archive.cut_forgotten())
         state.purge = Purge(state.last_applied, state.cluster_time_ns, state.forgotten, _last_forgotten_index(state))
+
+
+def _note_free_ids(state: OutboxState, finished_ns: int) -> None:
+    """The ids of commands that had finished by then may be used again, and their follow-ups then need other ids."""
+    if finished_ns >= state.rounds.began_ns and state.incarnations and state.level >= STABLE_IDS_LEVEL:
+        state.rounds = state.rounds.next(state.last_applied, state.cluster_time_ns, state.lowest_remembered)
 
 
 def _is_due(state: OutboxState, time_ns: int) -> bool:
@@ -141,8 +180,8 @@ def _last_forgotten_index(state: OutboxState) -> int:
     return min((each.rows[-1].index - 1 for each in oldest), default=state.last_applied)
 
 
-def forget_run(state: OutboxState) -> tuple[int, int]:
-    """Forget the oldest run of archived commands. Returns their number, and the latest timestamp in their ids."""
+def forget_run(state: OutboxState) -> tuple[list[str], int]:
+    """Forget the oldest run of archived commands. Returns their ids, and the time that those are judged at."""
     run, hidden = state.archive.oldest(), state.archive.hidden_in_oldest()
     ids, emptied = state.archive.forget_oldest()
     if emptied is not None:
@@ -154,7 +193,7 @@ def forget_run(state: OutboxState) -> tuple[int, int]:
         ids.remove(name)
     _forget_losses(state, ids)
     state.counts[run.resource][run.state] -= len(ids)
-    return len(ids), latest_believed_ns(ids, _judged_at_ns(state, run)) if ids else 0
+    return ids, _judged_at_ns(state, run)
 
 
 def _forget_losses(state: OutboxState, ids: list[str]) -> None:
@@ -163,13 +202,13 @@ def _forget_losses(state: OutboxState, ids: list[str]) -> None:
             drop_loss(state, loss)
 
 
-def _forget_resident(state: OutboxState) -> tuple[int, int]:
+def _forget_resident(state: OutboxState) -> tuple[list[str], int]:
     command = state.ended.popleft()
     state.remove_records([command])
     _forget_losses(state, [command.operation_id])
     state.hash_sum = sum_of(state.hash_sum - command_hash_sum(command))
     state.counts[command.resource][command.state] -= 1
-    return 1, believed_time_ns(command.operation_id, _judged_at_ns(state, command))
+    return [command.operation_id], _judged_at_ns(state, command)
 
 
 def _judged_at_ns(state: OutboxState, command: CommandRecord | Run) -> int:

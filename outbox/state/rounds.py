@@ -1,8 +1,8 @@
 """Divides a log into *rounds*, so that no operation id is used for two commands of one round. Needs feature level 8.
 
-An id can be used again once its command is forgotten. So a new round begins as soon as the cluster forgets a command
-that finished in the current round, which happens about once in each retention period. The ids of follow-ups depend on
-the round, because the log has no other way to tell a new command from an identical one that it has forgotten.
+With ``reuse_ids_after``, and below feature level 9, an id can be used again some time after its command has finished.
+A new round begins as soon as that happens to a command that finished in the current round. The ids of follow-ups depend
+on the round, because the log has no other way to tell a new command from an identical one that it has forgotten.
 """
 
 from __future__ import annotations

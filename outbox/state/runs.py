@@ -11,6 +11,8 @@ from .command_state import CommandState
 from .record import AT_REST, CommandRecord
 
 ATTEMPTS_NOTED = 3
+REDRIVEN = "redriven"
+"""How the history note of a redrive begins."""
 
 
 class Run(NamedTuple):
@@ -30,6 +32,19 @@ def run_in_history(command: CommandRecord) -> Run:
         # forward with the history, or a command that fails quickly would never stall. So assume the earliest time.
         times = [rows[0].time_ns] * ATTEMPTS_NOTED
     return Run(rows[start].time_ns, times)
+
+
+def run_index(command: CommandRecord) -> int:
+    """The log index at which the command was submitted, or last redriven or redone.
+
+    It is above the lane position only after a redrive in place, and only while the history still has that row.
+    """
+    redrives = (row for row in command.rows if row.state == CommandState.COMMITTED and row.note.startswith(REDRIVEN))
+    return max([command.lane_position, *(row.index for row in redrives)])
+
+
+def has_kept_its_place(command: CommandRecord) -> bool:
+    return run_index(command) > command.lane_position
 
 
 def note_run(runs: dict[int, Run], command: CommandRecord) -> None:

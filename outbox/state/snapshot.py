@@ -15,26 +15,26 @@ import msgspec
 from ...base.errors import StateMiscounted, StorageCorrupt, StorageFormatUnknown
 from ...base.levels import ADDITIONS_LEVEL, FOLLOW_UPS_LEVEL, RUNS_LEVEL
 from ...raft.core.contents import Contents, Volume, VolumeName
-from .backlog import Backlog
 from .blocks import Block
-from .codec import Activation, BeginCancel, Enqueued, Retention
+from .codec import Activation, BeginCancel, Enqueued, LostEnding, Retention
+from .forgotten_ids import FIRST_VOLUME, StoredIds
 from .loss_table import CommandLoss
 from .on_end import OnEnd, OnEndInLane, by_effect, rows_of
 from .record import FINAL, CommandRecord, RecordOfRow, as_stored
 from .retention import forget_run
 from .rounds import Rounds
 from .runs import Run
-from .state import ActivationRecord, Contradiction, ElectionRecord, FollowUp, OutboxState, Purge
+from .state import ActivationRecord, Contradiction, ElectionRecord, FollowUp, OutboxState, Purge, Spared
 from .state_digest import command_hash_sum, other_hash_sum, sum_of
 
-FORMAT_VERSION = 10
+FORMAT_VERSION = 11
 """Version 2 added ``Head.hash_sum``. Version 3 added retention and the command fields after ``rows``.
 Version 4 added the archive and compact commands. Version 5 added the chunk of :class:`Additions`.
 Version 6 added two fields to that chunk. Version 7 is that of feature level 5. Version 8 added receipts, losses,
 the commands of state machines, failed follow-ups, and the times that health needs.
 Version 9 is that of feature level 7. Version 10 added the selections that are being cancelled,
-contradictions and rounds."""
-_VERSION_OF_LEVEL = {1: 3, 2: 4, 3: 5, 4: 6, 5: 7, 6: 8, 7: 9, 8: 10}
+contradictions and rounds. Version 11 added the ids of forgotten commands."""
+_VERSION_OF_LEVEL = {1: 3, 2: 4, 3: 5, 4: 6, 5: 7, 6: 8, 7: 9, 8: 10, 9: 11}
 """The version that is written at each feature level."""
 _LEVEL_OF_VERSION = {version: level for level, version in _VERSION_OF_LEVEL.items()}
 COMMANDS_PER_CHUNK = 256
@@ -49,7 +49,9 @@ _BLOCK = b"B"
 _FOLLOW_UP = b"F"
 _ENQUEUED = b"E"
 _LOSSES = b"L"
+_LOST_ENDINGS = b"K"
 _ROUNDS = b"R"
+_IDS = b"I"
 _TAIL = b"T"
 _DIGEST_BYTES = 16
 
@@ -171,9 +173,16 @@ def _level_chunks(state: OutboxState) -> Iterable[bytes]:
         chunks.append(_ADDITIONS + _ENCODER.encode(additions))
     if state.rounds.current:
         chunks.append(_ROUNDS + _ENCODER.encode(state.rounds))
-    blocks, table = (_BLOCK + each.read(0, each.name.size) for each in loose), list(state.losses.by_number.values())
-    parts = (table[first : first + COMMANDS_PER_CHUNK] for first in range(0, len(table), COMMANDS_PER_CHUNK))
-    return chain(chunks, follow_ups, blocks, (_LOSSES + _ENCODER.encode(part) for part in parts))
+    if state.forgotten_ids.last_ns or state.stable_ids_ns:
+        chunks.append(_IDS + _ENCODER.encode((state.forgotten_ids.stored(), state.spared, state.stable_ids_ns)))
+    blocks = (_BLOCK + each.read(0, each.name.size) for each in loose)
+    losses = _table_chunks(_LOSSES, list(state.losses.by_number.values()))
+    return chain(chunks, follow_ups, blocks, losses, _table_chunks(_LOST_ENDINGS, list(state.lost_endings.values())))
+
+
+def _table_chunks(kind: bytes, table: list[object]) -> Iterator[bytes]:
+    for first in range(0, len(table), COMMANDS_PER_CHUNK):
+        yield kind + _ENCODER.encode(table[first : first + COMMANDS_PER_CHUNK])
 
 
 def _waiting_chunk(key: str, waiting: FollowUp | Enqueued) -> bytes:
@@ -194,7 +203,8 @@ def encode_state(
 
 
 def _body(head: Head, records: Iterable[CommandRecord], middle: Iterable[bytes], level: int) -> Iterator[bytes]:
-    yield _HEAD + bytes((_VERSION_OF_LEVEL[level],)) + _ENCODER.encode(head)
+    stored = [each.stored if isinstance(each, Retention) else each for each in head]
+    yield _HEAD + bytes((_VERSION_OF_LEVEL[level],)) + _ENCODER.encode(stored)
     yield from middle
     part: list[CommandRecord] = []
     size = 0
@@ -213,14 +223,14 @@ def load(chunks: Iterable[bytes]) -> OutboxState:
     state = OutboxState()
     hasher = hashlib.blake2b(digest_size=_DIGEST_BYTES)
     contents = Contents.of(chunks)
-    stream = iter(contents.body)
+    volumes, stream = list(contents.volumes), iter(contents.body)
     first = next(stream, b"")
     head = _load_head(state, first)
     hasher.update(first)
     skipped, failed_follow_ups = 0, list[int]()
     if first[1] >= 4:
         hasher.update(second := next(stream, b""))
-        skipped = _load_archive(state, second, list(contents.volumes))
+        skipped = _load_archive(state, second, [each for each in volumes if each.name.number < FIRST_VOLUME])
     if first[1] >= 5:
         hasher.update(third := next(stream, b""))
         failed_follow_ups = _load_additions(state, third).failed_follow_ups
@@ -241,8 +251,12 @@ def load(chunks: Iterable[bytes]) -> OutboxState:
             _load_enqueued(state, chunk)
         elif kind == _LOSSES:
             _load_losses(state, chunk)
+        elif kind == _LOST_ENDINGS:
+            _load_lost_endings(state, chunk)
         elif kind == _ROUNDS:
             _load_rounds(state, chunk)
+        elif kind == _IDS:
+            _load_ids(state, chunk, volumes)
         elif kind == _COMMANDS:
             _load_records(state, chunk)
         else:
@@ -321,6 +335,14 @@ def _load_rounds(state: OutboxState, chunk: bytes) -> None:
         raise _corrupt(f"its rounds cannot be decoded: {error}") from error
 
 
+def _load_ids(state: OutboxState, chunk: bytes, volumes: list[Volume]) -> None:
+    try:
+        ids, state.spared, state.stable_ids_ns = msgspec.msgpack.decode(chunk[1:], type=tuple[StoredIds, Spared, int])
+    except msgspec.DecodeError as error:
+        raise _corrupt(f"the ids of its forgotten commands cannot be decoded: {error}") from error
+    state.forgotten_ids.load(ids, volumes)
+
+
 def _load_follow_up(state: OutboxState, chunk: bytes) -> None:
     try:
         follow_up = msgspec.msgpack.decode(memoryview(chunk)[1:], type=FollowUp)
@@ -344,6 +366,14 @@ def _load_losses(state: OutboxState, chunk: bytes) -> None:
             state.losses.put(loss)
     except (msgspec.DecodeError, UnicodeError) as error:
         raise _corrupt(f"losses that cannot be decoded: {error}") from error
+
+
+def _load_lost_endings(state: OutboxState, chunk: bytes) -> None:
+    try:
+        endings = msgspec.msgpack.decode(memoryview(chunk)[1:], type=list[LostEnding])
+    except (msgspec.DecodeError, UnicodeError) as error:
+        raise _corrupt(f"endings of lost commands that cannot be decoded: {error}") from error
+    state.lost_endings.update((each.operation_id, each) for each in endings)
 
 
 def _load_block(state: OutboxState, block: Block, skipped: int) -> None:
@@ -386,9 +416,7 @@ def _arrange(state: OutboxState, failed_follow_ups: list[int]) -> None:
         state.counts[run.resource][run.state] -= 1
     for resource, pending in state.pending.items():
         if any(command.lane_position != index for index, command in pending.items()):
-            in_places = sorted(pending.values(), key=lambda command: command.lane_position)
-            state.pending[resource] = {command.index: command for command in in_places}
-            state.backlogs[resource] = Backlog.of(in_places)
+            state.sort_pending(resource)
     for command in filter(None, map(state.by_index.get, failed_follow_ups)):
         state.failed_follow_ups[command.resource][command.index] = command
     final = [each for each in state.in_order if each.state in FINAL and not state.is_failed_follow_up(each)]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import OrderedDict, deque
+from operator import attrgetter
 from typing import NamedTuple
 
 from msgspec import Struct
@@ -11,8 +12,9 @@ from ...base.levels import ARCHIVE_LEVEL
 from .archive import Archive
 from .backlog import Backlog, Unplaced
 from .capture import Captures
-from .codec import Activation, BeginCancel, Election, Enqueued, Retention
+from .codec import Activation, BeginCancel, Election, Enqueued, LostEnding, Retention
 from .command_state import CommandState
+from .forgotten_ids import ForgottenIds
 from .loss_table import LossTable
 from .on_end import AnyOnEnd
 from .record import TERMINAL, CommandRecord
@@ -64,6 +66,16 @@ class Purge(Struct, frozen=True):
     """All the erased commands finished at or before this log index."""
 
 
+class Spared(NamedTuple):
+    """Which forgotten commands the resources' ledgers must still recognise, because a restore can bring them back."""
+
+    prunable: int = 0
+    """The commands below this log index were forgotten at least ``SPARED_NS`` ago."""
+    next: int = 0
+    since_ns: int = 0
+    """The commands below ``next`` were forgotten by this time."""
+
+
 class FollowUp(Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
     """A follow-up that has no log index yet, with the details of how the original command ended.
 
@@ -106,6 +118,8 @@ class OutboxState:
         """A running checksum of the applied entries. It covers compact commands, which have no hashes in the digest."""
         self.pending: dict[str, dict[int, CommandRecord]] = {}
         """Unfinished commands by resource and index, in the order of their lane positions."""
+        self.put_back: list[CommandRecord] = []
+        """The commands that a series of redrives has left out of that order. It is empty between batches of entries."""
         self.backlogs: dict[str, Backlog] = {}
         self.dead: dict[str, dict[int, CommandRecord]] = {}
         """By resource, then by index: the dead letters."""
@@ -127,6 +141,10 @@ class OutboxState:
         """How many commands the retention has removed so far."""
         self.forgotten_ids_ns = 0
         """The latest timestamp in the id of any forgotten command. An unknown id up to this time may have been used."""
+        self.forgotten_ids = ForgottenIds()
+        self.spared = Spared()
+        self.stable_ids_ns = 0
+        """When the feature level rose from below 8 to 9 or higher, if follow-ups were defined by then; otherwise 0."""
         self.rounds = Rounds()
         """Counted only from feature level 8, and only if an effect has ever had ``on_end``."""
         self.purge = Purge()
@@ -154,6 +172,8 @@ class OutboxState:
         """The selections that are being cancelled, by the index of their entry. From feature level 8."""
         self.contradictions: dict[str, Contradiction] = {}
         """By operation id, oldest first, until an operator dismisses them. From feature level 8."""
+        self.lost_endings: dict[str, LostEnding] = {}
+        """By operation id, until a command with that id is enqueued or made as a follow-up. From feature level 9."""
         self.elections: deque[ElectionRecord] = deque(maxlen=EVENTS_KEPT)
         self.activations: deque[ActivationRecord] = deque(maxlen=EVENTS_KEPT)
         self.hash_sum = 0
@@ -175,6 +195,13 @@ class OutboxState:
     def incarnation(self) -> int:
         """The incarnation that recorded the ``on_end`` definitions; 0 if none has."""
         return self.incarnations[-1][1] if self.incarnations else 0
+
+    def sort_pending(self, resource: str, *, recount: bool = True) -> None:
+        """Bring ``pending`` into the order of the lane positions. This takes time in proportion to the backlog."""
+        in_places = sorted(self.pending[resource].values(), key=attrgetter("lane_position"))
+        self.pending[resource] = {command.index: command for command in in_places}
+        if recount:
+            self.backlogs[resource] = Backlog.of(in_places)
 
     @property
     def done_watermark(self) -> int:

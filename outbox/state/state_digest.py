@@ -21,7 +21,7 @@ import google_crc32c
 import msgspec
 
 from ...base.token import FencingToken
-from .codec import Activation, BeginCancel, Enqueued, Retention
+from .codec import Activation, BeginCancel, Enqueued, LostEnding, Retention
 from .command_state import CommandState
 from .loss_table import CommandLoss
 from .record import CommandRecord, HistoryRow
@@ -33,6 +33,9 @@ COMPACT_DIGEST_VERSION = 3
 
 DIGEST_BYTES = 8
 
+_Record = (
+    Activation | ActivationRecord | ElectionRecord | Retention | CommandLoss | BeginCancel | Contradiction | LostEnding
+)
 _RECORD_TAGS: dict[type, bytes] = {
     Activation: b"Activation",
     ActivationRecord: b"ActivationRecord",
@@ -41,6 +44,7 @@ _RECORD_TAGS: dict[type, bytes] = {
     CommandLoss: b"CommandLoss",
     BeginCancel: b"BeginCancel",
     Contradiction: b"Contradiction",
+    LostEnding: b"LostEnding",
 }
 """Stored snapshots include these bytes in their digest, so they must stay the same when a class is renamed."""
 
@@ -100,10 +104,8 @@ def schedule_hash(command: CommandRecord) -> int:
     return crc * crc
 
 
-def record_hash(
-    record: Activation | ActivationRecord | ElectionRecord | Retention | CommandLoss | BeginCancel | Contradiction,
-) -> int:
-    crc = _crc_of(_RECORD_TAGS[type(record)] + _encode(record))
+def record_hash(record: _Record) -> int:
+    crc = _crc_of(_RECORD_TAGS[type(record)] + _encode(record.stored if type(record) is Retention else record))
     return crc * crc
 
 
@@ -146,6 +148,7 @@ def other_hash_sum(state: OutboxState) -> int:
     total += sum(map(record_hash, state.losses.by_number.values()))
     total += sum(map(record_hash, state.cancelling.values()))
     total += sum(map(record_hash, state.contradictions.values()))
+    total += sum(map(record_hash, state.lost_endings.values()))
     total += sum([hidden_hash(*key) for key in state.archive.hidden])
     # The default retention adds nothing to the sum, so that sums stored before retention existed stay valid.
     return total + (record_hash(state.retention) if any(state.retention) else 0)
@@ -178,6 +181,8 @@ def digest_of(state: OutboxState) -> bytes:
         summary += _encode((sorted(state.strengthened.items()), state.newer_endings))
     if state.rounds.current:
         summary += _encode((state.rounds.current, state.rounds.began_ns))
+    if (ids := state.forgotten_ids).last_ns:
+        summary += _encode((ids.last_ns, ids.count, ids.floor, ids.next_volume, state.spared))
     if state.losses.changed_ns:
         summary += _encode(state.losses.changed_ns)
     version = COMPACT_DIGEST_VERSION if state.compact else DIGEST_VERSION

@@ -57,6 +57,8 @@ class Ruling(IntEnum):
     """The command was not applied, and becomes a dead letter."""
     ABSENT = 2
     """A query after the claim showed that the command was not applied, so it may be retried."""
+    CONFIRMED = 3
+    """The command has ended, and took no effect in the time that a restore has lost either. Needs feature level 9."""
 
 
 class Trigger(StrEnum):

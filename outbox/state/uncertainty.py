@@ -9,16 +9,19 @@ from enum import IntEnum
 from itertools import islice, pairwise, takewhile
 from typing import NamedTuple
 
-from ...base.levels import FENCED_TERMS_LEVEL
+from ...base.levels import CONFIRMATION_LEVEL, FENCED_TERMS_LEVEL
 from ...base.token import FIRST_INCARNATION
 from ...raft.core.entry import Entry
 from . import earlier_levels
 from .bookkeeping import HISTORY_ROWS_MAX, begin_change, finish_change, is_current
 from .codec import Uncertain
 from .command_state import CommandState
-from .on_end import is_timer
+from .follow_up_ids import DEV_INCARNATIONS_FROM
+from .on_end import is_follow_up_id, is_timer
+from .operation_id import believed_time_ns, has_uuid_variant
 from .record import AT_REST, TERMINAL, CommandRecord
 from .revival import may_be_revived
+from .runs import run_index
 from .state import OutboxState
 from .transitions import TRANSITIONS, Trigger
 
@@ -43,6 +46,8 @@ class Doubt(IntEnum):
     """An earlier leader may have executed the command at a fenced resource."""
     RESTORE = 4
     """An earlier incarnation may have executed the command, in history that was lost."""
+    LOST_ID = 5
+    """The command has ended without effect, but the lost history may have executed its id, or a replacement of it."""
 
 
 class IncarnationStart(NamedTuple):
@@ -63,6 +68,15 @@ class IncarnationStart(NamedTuple):
             # such history rows carry the old attempt's token.
             return False
         return not any(row.token and row.token.incarnation == self.incarnation for row in command.rows)
+
+    def may_have_lost(self, operation_id: str, submitted_ns: int) -> bool:
+        """Whether the lost history may have held this id. Only a UUIDv7 can show that it was made later.
+
+        ``fencepost dev`` gives each log a high incarnation, although it has restored nothing.
+        """
+        if not FIRST_INCARNATION < self.incarnation < DEV_INCARNATIONS_FROM:
+            return False
+        return believed_time_ns(operation_id, submitted_ns) <= self.time_ns or not has_uuid_variant(operation_id)
 
     def may_be_read_back(self, state: OutboxState, command: CommandRecord) -> bool:
         """Whether the command may come from a row that a source has kept, and has yet to be marked.
@@ -102,23 +116,26 @@ def may_have_been_applied(
     """Whether an attempt with an unknown outcome may have taken effect, or still can, as seen in ``term``.
 
     The answer never depends on a node's configuration, because an earlier leader may have had another. An attempt can
-    lack a known outcome in four ways:
+    lack a known outcome in five ways:
 
     - A restore lost it. The earlier incarnation went on after the backup, and may have executed any command that was
       due, or redriven one that had not succeeded. A leader marks these commands in the log before it dispatches,
       cancels or expires any, so those rules need no ``start``.
+    - A restore lost the whole command, which a client has then submitted again. A target may refuse such a repeat as it
+      refuses a wrong request, so an ending without effect proves nothing until a ledger or an operator confirms it.
     - It went unanswered. The entry that reports this sets ``maybe_applied``.
     - It is the latest attempt, and has no outcome yet.
     - An earlier leader made it at a fenced resource. There a call does not wait for its dispatch entry, so the log may
       not show it at all. The current leader's first attempt replaces this doubt: either the resource's answer rules
       such attempts out, or the leader reports the command as unanswered.
     """
-    if start.inherited(command) or start.may_be_read_back(state, command) or _may_have_been_redriven(command, start):
+    is_lost = start.inherited(command) or start.may_be_read_back(state, command)
+    if (is_lost or _may_have_been_redriven(command, start)) and not is_confirmed(state, command, start):
         return Doubt.RESTORE
     if command.maybe_applied:
         return Doubt.UNANSWERED
     if command.state in TERMINAL:
-        return Doubt.NONE
+        return Doubt.LOST_ID if _may_repeat_lost_id(state, command, start) else Doubt.NONE
     if command.state in (CommandState.DISPATCHED, CommandState.IN_DOUBT):
         return Doubt.OPEN
     last_term = command.term if command.token is None else command.token.term
@@ -129,6 +146,33 @@ def may_have_been_applied(
     else:
         fenced = state.fenced_terms.get(command.resource, 0) >= last_term
     return Doubt.EARLIER_LEADER if fenced and not _is_behind_scheduled(state, command) else Doubt.NONE
+
+
+def confirmation_note(incarnation: int) -> str:
+    """The part of a history note that records an operator's confirmation. It cannot be reworded."""
+    return f"confirmed as not applied before incarnation {incarnation}: "
+
+
+def is_confirmed(state: OutboxState, command: CommandRecord, start: IncarnationStart) -> bool:
+    """Whether an operator has confirmed that the time before this incarnation gave the command no effect."""
+    note = confirmation_note(start.incarnation)
+    return state.level >= CONFIRMATION_LEVEL and any(note in row.note for row in command.rows)
+
+
+def _may_repeat_lost_id(state: OutboxState, command: CommandRecord, start: IncarnationStart) -> bool:
+    """Whether a client may have submitted the ended command to the lost history too, and nobody has checked that."""
+    name = command.operation_id
+    if command.state is CommandState.SUCCEEDED or not start.may_have_lost(name, command.submitted_ns):
+        return False
+    if command.receipt or is_follow_up_id(name) or is_confirmed(state, command, start):
+        return False
+    for row in (row for row in command.rows if row.time_ns > start.time_ns):
+        # A redrive's row has the token of the last attempt. If that is from before the restore, the redrive has needed
+        # the word of an operator or the resource.
+        is_redrive = row.note.startswith("redriven") and row.token and row.token.incarnation < start.incarnation
+        if is_redrive or row.note.startswith("resolved as failed"):
+            return False
+    return True
 
 
 def _is_behind_scheduled(state: OutboxState, command: CommandRecord) -> bool:
@@ -145,8 +189,8 @@ def _is_behind_scheduled(state: OutboxState, command: CommandRecord) -> bool:
 def _may_have_been_redriven(command: CommandRecord, start: IncarnationStart) -> bool:
     """Whether the command had ended in an earlier incarnation, which may have redriven it after the backup."""
     if command.state is CommandState.DEAD:
-        # Only the mark after a restore leaves a dead letter dead.
-        return command.rows[-2].state == CommandState.DEAD
+        # Only the mark after a restore leaves a dead letter dead, and only ``lost_endings`` uses the term 0.
+        return command.rows[-2].state == CommandState.DEAD or (command.token is not None and not command.token.term)
     if command.token is None or not may_be_revived(command):
         return False
     # A failure that a source has kept is recorded again with the new token, but before the first activation.
@@ -161,7 +205,7 @@ def predates_guarantee(state: OutboxState, command: CommandRecord) -> bool:
     it. Neither a refusal nor a query that finds nothing then rules it out.
     """
     since, rows = state.strengthened.get(command.resource, 0), command.history[1:]
-    if command.lane_position > since or not rows:
+    if not rows or run_index(command) > since:
         return False
     return rows[0].index <= since or len(command.rows) >= HISTORY_ROWS_MAX
 

@@ -50,7 +50,10 @@ def _start_pre_vote(state: RaftState, reason: str) -> None:
 def _count_pre_votes(state: RaftState) -> None:
     result = vote_result(state.configuration, state.votes)
     if result is VoteResult.WON:
-        campaign(state, transfer=False)
+        # A majority of empty nodes may be a cluster that has lost its disks, while the absent voter has the data. Term
+        # 1 begins only after every voter has shown an empty log, so from then on a majority is enough.
+        if not state.is_founding or all(map(state.votes.get, state.voting_peers)):
+            campaign(state, transfer=False)
     elif result is VoteResult.LOST:
         state.become_follower(state.current_term, "", "pre-vote lost")
 
@@ -95,11 +98,13 @@ def _become_leader(state: RaftState) -> None:
     inherited = state.log.slice(max(state.commit_index, state.log.previous_index) + 1, state.log.last_index)
     state.uncommitted.extend([(entry.index, len(entry.data)) for entry in inherited])
     state.uncommitted_bytes = sum([len(entry.data) for entry in inherited])
-    state.term_start_index = state.log.last_index + 1
-    data = state.first_entry_data() if state.term_start_index == 1 else b""
-    state.append_entries(
-        [Entry(state.term_start_index, state.current_term, EntryKind.NO_OP, state.log.last_time_ns, data)]
-    )
+    index, term, time_ns = state.log.last_index + 1, state.current_term, state.log.last_time_ns
+    # The level's entry comes before the no-op, so a leader that has applied its no-op is never below the floor.
+    floor = state.floor_entry_data() if index > 1 else b""
+    entries = [Entry(index, term, EntryKind.CLUSTER, time_ns, floor)] if floor else []
+    state.term_start_index = index + len(entries)
+    data = state.first_entry_data() if index == 1 else b""
+    state.append_entries([*entries, Entry(state.term_start_index, term, EntryKind.NO_OP, time_ns, data)])
     state.report_role("elected")
     broadcast_append(state)
 

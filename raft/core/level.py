@@ -6,12 +6,13 @@ first version that supports it is recorded too, so that older software can say w
 
 from __future__ import annotations
 
-from typing import NamedTuple
-
 from ...base.errors import ClientError, HandshakeRefused, Outcome
 
-FIRST_VERSIONS = {1: "0.1.0", 2: "0.2.0", 3: "0.3.0", 4: "0.4.0", 5: "0.5.0", 6: "0.6.0", 7: "0.7.0", 8: "0.8.0"}
+FIRST_VERSIONS = {level: f"0.{level}.0" for level in range(1, 10)}
 SUPPORTED_LEVEL = max(FIRST_VERSIONS)
+FLOOR_LEVEL = 8
+"""The level of the previous release. A leader raises its cluster to it before it appends anything else, so only code
+that reads stored entries and snapshots needs to know the lower levels."""
 
 
 class LevelTooLow(ClientError):
@@ -50,10 +51,17 @@ def check_supported(level: int, needs: str, what: str) -> None:
         )
 
 
-class PeerLevel(NamedTuple):
-    supported: int
-    boot: int
-    """How often the peer's data directory has been opened."""
+def check_release(node_id: str, supported: int) -> None:
+    """Raise :class:`HandshakeRefused` if a node is older than the previous release.
+
+    It is not :class:`LevelUnsupported`, because that error stops a node that gets it from a handshake.
+    """
+    if supported < FLOOR_LEVEL:
+        previous = FIRST_VERSIONS[FLOOR_LEVEL]
+        raise HandshakeRefused(
+            f"node {node_id} runs a release before {previous}, the oldest that this version works with",
+            next_step=f"upgrade every node to {previous} first, or stop all nodes and upgrade them together",
+        )
 
 
 class KnownLevels:
@@ -64,17 +72,17 @@ class KnownLevels:
 
     def __init__(self, level: int = 1) -> None:
         self.level = level
-        self.peers: dict[str, PeerLevel] = {}
+        self.peers: dict[str, int] = {}
         """The level that each peer reported in its latest handshake."""
 
-    def admit(self, peer: str, supported: int, boot: int) -> None:
+    def admit(self, peer: str, supported: int) -> None:
         """Raises :class:`LevelUnsupported` if the peer is too old for this cluster."""
-        self.peers[peer] = PeerLevel(supported, boot)
+        self.peers[peer] = supported
         self.check(peer)
 
     def check(self, peer: str) -> None:
         """Raise :class:`LevelUnsupported` if the peer's latest handshake shows that it is too old for this cluster."""
-        if peer in self.peers and (supported := self.peers[peer].supported) < self.level:
+        if peer in self.peers and (supported := self.peers[peer]) < self.level:
             needs = FIRST_VERSIONS[self.level]
             raise LevelUnsupported(
                 f"the cluster has feature level {self.level}, which needs fencepost {needs} or later; "

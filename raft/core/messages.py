@@ -202,8 +202,8 @@ class ClockQuery(NamedTuple):
 class ClockReading(NamedTuple):
     sent_at: int
     """``ClockQuery.sent_at``, echoed."""
-    time_ns: int | None
-    """Nanoseconds since the Unix epoch. If a peer is too old for clock queries, the transport fills in None."""
+    time_ns: int
+    """Nanoseconds since the Unix epoch."""
 
     @property
     def term(self) -> int:

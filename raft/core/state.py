@@ -58,6 +58,7 @@ class RaftState:
         excluded: bool = False,
         may_found: bool = True,
         first_entry_data: Callable[[], bytes] = bytes,
+        floor_entry_data: Callable[[], bytes] = bytes,
     ) -> None:
         """``between(low, high)`` is the injected randomness. ``commit_index`` is a recovered lower bound.
 
@@ -72,6 +73,8 @@ class RaftState:
         self.between = between
         self.first_entry_data = first_entry_data
         """Returns the payload for the no-op at index 1. It is called if this node is elected with an empty log."""
+        self.floor_entry_data = floor_entry_data
+        """Returns the ``CLUSTER`` entry that a new leader appends before its no-op, or nothing if it needs none."""
         self.now = now
         self.out = Actions()
         self.snapshot = snapshot
@@ -269,6 +272,11 @@ class RaftState:
     def is_sole_voter(self) -> bool:
         """Whether no other node could lead. Stepping down would then only interrupt this node's work."""
         return self.is_voter and not self.voting_peers
+
+    @property
+    def is_founding(self) -> bool:
+        """Whether this voter waits for a new cluster's first election, whose pre-vote needs every voter."""
+        return not (self.current_term or self.log.last_index or self.excluded) and self.may_found and self.is_voter
 
     @property
     def may_be_needed(self) -> bool:

@@ -18,7 +18,6 @@ Clocks are kept as offsets from the local monotonic clock, so reading cluster ti
 from __future__ import annotations
 
 from collections.abc import Callable
-from statistics import median_low
 from typing import NamedTuple
 
 from ...base.logs import get_logger
@@ -51,7 +50,7 @@ Stopping cluster time altogether would stall retries.
 
 class _Reading(NamedTuple):
     taken_at: int
-    offset: int | None
+    offset: int
     own_offset: int
     """The offset of the local wall clock when the peer was asked."""
 
@@ -137,13 +136,12 @@ class ClusterTime:
         if isinstance(message, ClockQuery):
             self._send(source, ClockReading(message.sent_at, self._clock.time_ns()))
             return
-        now, offset = self._clock.monotonic_ns(), None
+        now = self._clock.monotonic_ns()
         if not 0 <= now - message.sent_at <= 2 * self._raft.options.election_timeout:
             return
-        if message.time_ns is not None:
-            # The peer read its clock at some point of the round trip. Take the point that agrees best with
-            # the local clock, so that delay is never mistaken for skew.
-            offset = min(max(self._own_offset(), message.time_ns - now), message.time_ns - message.sent_at)
+        # The peer read its clock at some point of the round trip. Take the point that agrees best with the local clock,
+        # so that delay is never mistaken for skew.
+        offset = min(max(self._own_offset(), message.time_ns - now), message.time_ns - message.sent_at)
         self._readings[source] = _Reading(now, offset, self._polled_offset)
         self._own_lead_ns = self._measure_own_lead()
         self._advance()
@@ -180,7 +178,7 @@ class ClusterTime:
     def _measure_own_lead(self) -> int:
         """A reading of any age counts here, so that the failure of a peer does not make a wrong clock credible."""
         configuration = self._raft.configuration
-        leads = {name: own - offset for name, (_, offset, own) in self._readings.items() if offset is not None}
+        leads = {name: own - offset for name, (_, offset, own) in self._readings.items()}
         if not configuration.voters:
             return 0
         return max(quorum_value(configuration, dict.fromkeys(configuration.members, 0) | leads), 0)
@@ -196,12 +194,9 @@ class ClusterTime:
         heard[self._raft.node_id] = own = self._own_offset()
         if not configuration.voters or vote_result(configuration, dict.fromkeys(heard, True)) is not VoteResult.WON:
             return None
-        offsets = {name: offset for name, offset in heard.items() if offset is not None and name in members}
+        offsets = {name: offset for name, offset in heard.items() if name in members}
         clocks = [offset for name, offset in offsets.items() if configuration.is_voter(name)] or [own]
-        # Peers of an older version answer without a time. Assume the median of the other clocks for them, or cluster
-        # time would stop during an upgrade.
-        votes = dict.fromkeys(heard, median_low(clocks)) | offsets
-        low = quorum_value(configuration, dict.fromkeys(members, min(clocks)) | votes)
+        low = quorum_value(configuration, dict.fromkeys(members, min(clocks)) | offsets)
         # Compute high like low, but from the other side: it is the earliest time that a majority of the clocks is known
         # not to have passed.
         latest = dict.fromkeys(members, max(clocks)) | offsets

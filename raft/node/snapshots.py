@@ -13,6 +13,7 @@ from typing import Any, TypeVar
 
 from ...base.errors import NotFound, SnapshotFailed, StorageError, StorageFull
 from ...base.logs import get_logger
+from ...base.redaction import redacted
 from ...base.units import SECOND
 from ..core.contents import Contents
 from ..core.entry import Snapshot
@@ -163,8 +164,8 @@ class SnapshotKeeper:
         self._loop.feed(SnapshotTaken(self._loop.now(), made, whole, stored, room_bytes))
 
     def _machine_failed(self, error: SnapshotFailed) -> None:
-        self.error, self._again_at = error.message, self._loop.now() + FAILED_PAUSE_NS
-        _LOG.error("snapshot_failed", code=error.code, next_step=error.next_step, exc_info=error)
+        self.error, self._again_at = redacted(error), self._loop.now() + FAILED_PAUSE_NS
+        _LOG.error("snapshot_failed", code=error.code, error=error, next_step=error.next_step, exc_info=error)
 
     def delete_before(self, index: int, done: Callable[[bool], None]) -> None:
         """See :meth:`SnapshotStore.delete_before`."""

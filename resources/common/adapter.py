@@ -31,16 +31,6 @@ class Adapter(Capabilities, ABC):
         self.effects = frozenset(effects)
         self._cluster_id = cluster_id
 
-    @property
-    def dedupes_by_place(self) -> bool:
-        """The older name of ``dedupes_by_position``, kept because ``isinstance`` checks against protocols need it."""
-        return self.dedupes_by_position
-
-    @property
-    def refusal_tells(self) -> bool:
-        """The older name of ``refusal_is_definite``."""
-        return self.refusal_is_definite
-
     async def execute(self, token: FencingToken, holder: str, attempts: Sequence[Attempt]) -> list[AttemptOutcome]:
         """Execute a batch in order, and return one outcome per attempt."""
         if len(attempts) > self.batch_limit:

@@ -20,6 +20,12 @@ def unavailable(resource: str, why: str, next_step: str = "", outcome: Outcome =
     return ResourceUnavailable(f"resource {resource!r}: {why}", next_step=next_step, outcome=outcome)
 
 
+def unsafe_target(resource: str, place: object, shortfall: str, remedy: str) -> ResourceUnavailable:
+    """The error for a target that could lose or repeat commands, although its kind is ``fenced``."""
+    step = f"{remedy}; or, if applied commands may be lost, set allow_keyed = true"
+    return unavailable(resource, f"{place} is not safe to use: {shortfall}", step)
+
+
 def check_server(resource: str, found: str, wanted: str) -> None:
     """Raise :class:`OtherServer` unless ``wanted`` is empty or was found."""
     if wanted and found != wanted:

@@ -12,7 +12,7 @@ from ...base.errors import ConfigurationError, FenceError
 from ...base.settings import BOOL, PAUSE, choice, count, setting
 from ...base.token import FencingToken
 from ...base.units import SECOND
-from ...outbox.resource import QUERY_FAILED, Answered, Attempt, AttemptOutcome, AttemptStatus, Found, Guarantee
+from ...outbox.resource import QUERY_FAILED, Attempt, AttemptOutcome, AttemptStatus, Guarantee, QueryResult, QueryStatus
 from .adapter import LocalFenceAdapter
 from .ledger.query import UNKNOWN, Lookup, past_horizon
 from .outcomes import replayed, waits
@@ -74,7 +74,7 @@ class HandlerAdapter(LocalFenceAdapter):
         """Call no more handlers under ``token``, because its leader was deposed."""
         self._revoked = max(token, self._revoked or token)
 
-    async def query(self, attempt: Attempt) -> Answered:
+    async def query(self, attempt: Attempt) -> QueryResult:
         """Call the effect's query for a command in doubt."""
         if self._fence is None:
             return UNKNOWN
@@ -101,7 +101,7 @@ class HandlerAdapter(LocalFenceAdapter):
             # the next leader would repeat it.
             with suppress(FenceError):
                 lookup = await self._call_query(token, holder, attempt)
-                if lookup.found is Found.APPLIED:
+                if lookup.found is QueryStatus.APPLIED:
                     return replayed(lookup.result)
         return outcome
 

@@ -68,6 +68,15 @@ def burst_of(interval_ns: int | None, burst: int | None) -> int:
     return burst or (ceil(BURST_NS / interval_ns) if interval_ns else 1)
 
 
+class _Unset(str):
+    """A default that was once another. The digest of the definitions keeps the first, which older nodes compute."""
+
+    __slots__ = ()
+
+
+_BLOCK_BY_DEFAULT = _Unset("block")
+
+
 @dataclass(frozen=True, kw_only=True)
 class RetrySettings:
     """The retry policy of a resource, or the ``retry`` table with which an effect replaces it."""
@@ -75,7 +84,7 @@ class RetrySettings:
     max_attempts: int | None = setting(
         "max_attempts",
         count(1, 1_000_000),
-        "failed attempts after which a command is dead; if unset, 10 and then until the horizon, if there is one",
+        "failed attempts after which a command is dead; if unset, it is retried for 23 hours, or until its horizon",
         default=None,
     )
     backoff_ns: int = setting("backoff", DURATION, "pause before the second attempt, at most", default=SECOND // 10)
@@ -120,7 +129,7 @@ class ResourceSettings(RetrySettings, ABC):
         "on_dead",
         choice("continue", "block"),
         "whether a dead letter blocks its lane until it is redriven or discarded",
-        default="continue",
+        default=_BLOCK_BY_DEFAULT,
     )
     dispatch_horizon_ns: int = setting(
         "dispatch_horizon",
@@ -211,7 +220,7 @@ class ResourceSettings(RetrySettings, ABC):
             "max_attempts": self.max_attempts or 10,
             "backoff_ns": self.backoff_ns,
             "backoff_max_ns": self.backoff_max_ns,
-            "on_dead": self.on_dead_name,
+            "on_dead": "continue" if isinstance(self.on_dead_name, _Unset) else self.on_dead_name,
             "dispatch_horizon_ns": self.dispatch_horizon_ns,
             "schema": "",
             "effects": effects,

@@ -10,7 +10,7 @@ from typing import Any, ClassVar
 from urllib.parse import urlsplit
 
 from ...base.errors import ConfigurationError
-from ...base.settings import DURATION, PATH, TEXT, Kind, count, did_you_mean, setting, show
+from ...base.settings import BOOL, DURATION, PATH, TEXT, Kind, count, did_you_mean, setting, show
 from ...base.units import SECOND
 from ...outbox.resource import Guarantee
 from .registration import ResourceSettings
@@ -33,6 +33,13 @@ SECRET_FILE = Kind("path", lambda value, folder: SecretFile(PATH.parse(value, fo
 VARIABLE = Kind("environment variable", _parse_variable, from_file=SECRET_FILE)
 """The name of an environment variable. Read its value with ``ResourceSettings.secret``. If the setting's key is
 ``NAME_env``, users may set ``NAME_file`` instead, and the resource is made anew whenever that file changes."""
+
+
+def allow_keyed_setting() -> Any:
+    """The setting by which a ``fenced`` kind accepts a target that cannot keep that promise."""
+    return setting(
+        "allow_keyed", BOOL, "use a target that may lose applied commands, instead of waiting", default=False
+    )
 
 
 def secret_key(table: Mapping[str, Any], name: str) -> str:

@@ -15,7 +15,8 @@ from ...base.errors import Outcome
 from ...base.token import FencingToken
 from ...base.values import encode
 from ...outbox.capabilities import Binding
-from ...outbox.resource import Answered, Attempt, AttemptOutcome
+from ...outbox.first_use import FirstUse
+from ...outbox.resource import Attempt, AttemptOutcome, Guarantee, QueryResult
 from ..common.adapter import ResourceThread
 from ..common.binding import try_each
 from ..common.errors import unavailable
@@ -25,7 +26,7 @@ from ..common.ledger.records import StoredFence, check_release
 from ..common.outcomes import failed, succeeded, unknown_effect, waits
 from ..common.templates.template import NotBindable, Values
 from .calls import Calls
-from .effect import Deferred, Plan
+from .effect import STATE_FOLDER, Deferred, Plan
 from .state import State
 from .store import FileStore
 
@@ -58,6 +59,7 @@ class FileResource(BoundedAdapter):
         self._path = self._address = os.path.abspath(settings.path)
         self._steps = {name: settings.compile(name, effect) for name, effect in settings.effects.items()}
         self._store = FileStore(self.name, self._path, cluster_id, settings.kept, calls or Calls())
+        self._first_use = FirstUse(self.name, Guarantee.FENCED)
         self._thread = ResourceThread(self.name)
 
     def _required_fields(self, effect: str) -> set[str]:
@@ -69,13 +71,16 @@ class FileResource(BoundedAdapter):
     async def open(self) -> None:
         """Create missing folders and check that the state file is readable."""
         self._thread.start()
-        await self._call(self._store.open)
+        if self._first_use.needs_fence and await self._read_fence() is None:
+            raise self._first_use.refusal(f"{self._path} is missing, or lacks this resource's state in {STATE_FOLDER}")
+        if self._first_use.is_current:
+            await self._call(self._store.open)
         await self._call(self._store.load)
 
     async def close(self) -> None:
         await self._thread.stop()
 
-    async def query(self, attempt: Attempt) -> Answered:
+    async def query(self, attempt: Attempt) -> QueryResult:
         state = await self._call(self._store.load)
         claimed = self._claimed.held(state.ledger.fence)
         # Answer "unknown" until the last commit's files are in place and synced, because until then a power loss can

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import fcntl
 import os
+from functools import partial
 
 from ...base.fsync import fsync
+from ...base.private_files import FILE_MODE, FOLDER_MODE, private
 
 DIRECTORY = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 
@@ -13,8 +15,8 @@ DIRECTORY = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 class Calls:
     """The file system operations. All raise OSError. ``at`` is the descriptor of the folder that a path starts from."""
 
-    def mkdir(self, path: str, at: int | None = None) -> None:
-        os.mkdir(path, 0o777, dir_fd=at)
+    def mkdir(self, path: str, at: int | None = None, mode: int = FOLDER_MODE) -> None:
+        os.mkdir(path, mode, dir_fd=at)
 
     def rmdir(self, path: str) -> None:
         os.rmdir(path)
@@ -33,26 +35,26 @@ class Calls:
         with open(path, "rb") as file:
             return file.read()
 
-    def write(self, path: str, data: bytes) -> None:
+    def write(self, path: str, data: bytes, mode: int = FILE_MODE) -> None:
         """Create or replace an internal file, and sync it."""
-        with open(path, "wb", buffering=0) as file:
+        with open(path, "wb", buffering=0, opener=partial(os.open, mode=mode)) as file:
             _write_all(file.fileno(), data, 0)
             fsync(file.fileno())
 
     def append(self, path: str, data: bytes) -> None:
-        descriptor = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, 0o666)
+        descriptor = private(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC)
         try:
             os.write(descriptor, data)
         finally:
             os.close(descriptor)
 
-    def write_at(self, name: str, offset: int, data: bytes, at: int) -> None:
+    def write_at(self, name: str, offset: int, data: bytes, at: int, mode: int = FILE_MODE) -> None:
         """Write ``data`` at ``offset`` and sync, creating the file if necessary.
 
         Raises OSError if the file is shorter than ``offset``.
         """
         flags = os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC
-        descriptor = os.open(name, flags, 0o666, dir_fd=at)
+        descriptor = os.open(name, flags, mode, dir_fd=at)
         try:
             size = os.fstat(descriptor).st_size
             if size < offset:
@@ -81,7 +83,7 @@ class Calls:
 
         Raises BlockingIOError instead of waiting if the lock is taken.
         """
-        descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o666)
+        descriptor = private(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC)
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BaseException:

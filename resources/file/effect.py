@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from ...base.private_files import modes_within
 from ...base.settings import setting
 from ...outbox.resource import Attempt
 from ..common.errors import unusable
@@ -97,7 +98,7 @@ def open_parent(calls: Calls, root: str, path: str, *, create: bool) -> tuple[in
                     os.close(descriptor)
                     return None
                 with contextlib.suppress(FileExistsError):
-                    calls.mkdir(folder, descriptor)
+                    calls.mkdir(folder, descriptor, modes_within(root)[1])
                 # Sync even if another process created the subfolder, since that process may not have synced.
                 calls.sync(descriptor)
                 below = calls.open_folder(folder, descriptor)

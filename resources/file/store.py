@@ -19,6 +19,7 @@ from urllib.parse import quote, unquote
 
 from ...base.errors import FenceError, Outcome, ResourceUnavailable
 from ...base.forks import withhold
+from ...base.private_files import modes_within
 from ...base.token import FencingToken
 from ..common.errors import unavailable
 from ..common.ledger.records import StoredFence, check_fence
@@ -158,7 +159,7 @@ class FileStore:
         state.extensions = [Extension(path, *planned) for path, planned in plan.appends.items()]
         state.moves = [Move(path, f"{epoch.rank}-{revision}-{place}") for place, path in enumerate(plan.writes)]
         for move in state.moves:
-            self._calls.write(self._at("staged", move.staged), plan.writes[move.path])
+            self._calls.write(self._at("staged", move.staged), plan.writes[move.path], modes_within(self._root)[0])
         if state.moves:
             self._calls.sync_folder(self._at("staged"))
         ready = self._at("epochs", epoch.name, "state")
@@ -184,7 +185,7 @@ class FileStore:
                     self._calls.sync(folder)
             for extension in state.extensions:
                 with self._parent(extension.path) as (folder, name):
-                    self._calls.write_at(name, extension.offset, extension.data, folder)
+                    self._calls.write_at(name, extension.offset, extension.data, folder, modes_within(self._root)[0])
                     self._calls.sync(folder)
         except OSError as error:
             raise ResourceUnavailable(

@@ -19,15 +19,15 @@ from ...base.values import parse
 from ...outbox.capabilities import Binding
 from ...outbox.resource import (
     OFF,
-    Answered,
     Attempt,
     AttemptOutcome,
     AttemptStatus,
     Fence,
     FenceMode,
-    Found,
     Guarantee,
     ModeReport,
+    QueryResult,
+    QueryStatus,
 )
 from ..common.adapter import LocalFenceAdapter
 from ..common.binding import try_each
@@ -187,7 +187,7 @@ class HttpResource(LocalFenceAdapter):
         if self._naked and outcome.status is AttemptStatus.UNKNOWN:
             # Trust only the answer APPLIED, since the request may still be on its way.
             lookup = await self._ask(attempt)
-            return replayed(lookup.result) if lookup.found is Found.APPLIED else outcome
+            return replayed(lookup.result) if lookup.found is QueryStatus.APPLIED else outcome
         return outcome
 
     def _bind(self, template: RequestTemplate, attempt: Attempt) -> Request:
@@ -247,20 +247,20 @@ class HttpResource(LocalFenceAdapter):
         if self._proxy is not None and (outcome := self._proxy.outcome(reply)):
             # If the proxy reports the request as in doubt, it will never resend it. Ask the API whether it was applied.
             lookup = await self._ask(attempt) if outcome.status is AttemptStatus.DOUBT else Lookup()
-            return replayed(lookup.result) if lookup.found is Found.APPLIED else outcome
+            return replayed(lookup.result) if lookup.found is QueryStatus.APPLIED else outcome
         outcome = outcome_of(reply, self._settings.answer_bytes_max, self._time_ns(), self._secrets, self._conflict)
         stored = not self._naked and self._stored.is_stored(attempt.operation_id, reply)
         if not stored or outcome.status is not AttemptStatus.UNKNOWN:
             return outcome
         why = f"the API keeps this answer under the key: {outcome.error}"
         lookup = await self._ask(attempt)
-        if lookup.found is Found.NOT_APPLIED:
+        if lookup.found is QueryStatus.NOT_APPLIED:
             return failed(f"{why}, and says that it was not applied", replayed=True)
-        return replayed(lookup.result) if lookup.found is Found.APPLIED else doubt(why)
+        return replayed(lookup.result) if lookup.found is QueryStatus.APPLIED else doubt(why)
 
     # -- the query -------------------------------------------------------------------------------------
 
-    async def query(self, attempt: Attempt) -> Answered:
+    async def query(self, attempt: Attempt) -> QueryResult:
         return (await self._ask(attempt)).answered(self.name)
 
     async def _ask(self, attempt: Attempt) -> Lookup:
@@ -278,7 +278,7 @@ class HttpResource(LocalFenceAdapter):
         except (NotSent, NoAnswer) as error:
             return Lookup(error=self._secrets.hide(str(error)), transient=True)
         if reply.status in (404, 410):
-            return Lookup(Found.NOT_APPLIED)
+            return Lookup(QueryStatus.NOT_APPLIED)
         outcome = outcome_of(reply, self._settings.answer_bytes_max, self._time_ns(), self._secrets)
         if outcome.status is not AttemptStatus.SUCCEEDED:
             transient = reply.status >= 500 or reply.status in (401, 407) or is_busy(reply)
@@ -289,4 +289,4 @@ class HttpResource(LocalFenceAdapter):
         applied = body.get("applied", True) if isinstance(body, dict) else True
         if not isinstance(applied, bool):
             return Lookup(error=f"applied is {str(applied)[:60]!r}")
-        return Lookup(Found.APPLIED, outcome.result) if applied else Lookup(Found.NOT_APPLIED)
+        return Lookup(QueryStatus.APPLIED, outcome.result) if applied else Lookup(QueryStatus.NOT_APPLIED)

@@ -19,6 +19,7 @@ from ..common.outcomes import doubt, failed, unknown
 
 PROXY_HEADER = "X-Fencepost-Proxy"
 """Marks the proxy's own responses, as opposed to the API's."""
+SECRET_HEADER = "X-Fencepost-Secret"
 FENCE_HEADER = "X-Fencepost-Fence"
 """The token that the proxy has accepted, on its refusal of a lower token. Releases up to 0.5 do not send it."""
 
@@ -85,6 +86,11 @@ class ProxyLink:
             raise ResourceUnavailable(f"resource {self._name!r}: its proxy does not answer: {error}") from error
         self.raise_for(reply)
         fields = _json(reply)
+        if reply.status == 401:
+            raise ResourceUnavailable(
+                f"resource {self._name!r}: its proxy does not admit this node",
+                next_step=f"give [proxy] and [resources.{self._name}] the same secret, in secret_env or secret_file",
+            )
         if reply.status != 200 or expected not in fields:
             raise ResourceUnavailable(
                 f"resource {self._name!r}: {self._url}{path} is not a fencepost proxy: HTTP {reply.status}",

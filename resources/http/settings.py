@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
@@ -19,6 +20,13 @@ from .adapter import HttpResource
 from .answer import CONFLICTS
 from .effect import HttpEffect, RequestTemplate
 from .headers import HEADER_VARIABLES, HEADERS, Headers
+from .proxied import SECRET_HEADER
+
+_NO_GUARANTEE = (
+    'missing: write guarantee = "keyed" if the API\'s documentation says that it applies each idempotency key only '
+    'once; a request whose response is lost is then resent. Otherwise write guarantee = "naked" and '
+    "allow_duplicates = true; such a request then waits for you, in doubt"
+)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -52,7 +60,10 @@ class Settings(TlsSettings):
         "forward_proxy_env", VARIABLE, "the environment variable that holds a forward_proxy with a password", default=""
     )
     guarantee_name: str = setting(
-        "guarantee", choice("keyed", "naked"), "keyed if the API honours idempotency keys, or naked", default="keyed"
+        "guarantee",
+        choice("keyed", "naked"),
+        "keyed if the API honours idempotency keys, or else naked; required unless proxied",
+        default="",
     )
     allow_duplicates: bool = setting("allow_duplicates", BOOL, "the opt-in that a naked resource needs", default=False)
     key_header: str = setting(
@@ -78,6 +89,9 @@ class Settings(TlsSettings):
         default="in-progress",
     )
     proxied: bool = setting("proxied", BOOL, "whether url points to a `fencepost proxy`", default=False)
+    secret_env: str = setting(
+        "secret_env", VARIABLE, "with proxied: the environment variable that holds the proxy's secret", default=""
+    )
     concurrency: int = setting("concurrency", count(1, 1000), "requests at once", default=16)
     connect_timeout_ns: int = setting("connect_timeout", DURATION, "how long connecting may take", default=3 * SECOND)
     answer_timeout_ns: int = setting("answer_timeout", DURATION, "how long one answer may take", default=30 * SECOND)
@@ -87,13 +101,19 @@ class Settings(TlsSettings):
 
     @property
     def guarantee(self) -> Guarantee:
-        return Guarantee(self.guarantee_name)
+        # A proxy recognises repeats itself. Nothing is assumed of any other target.
+        return Guarantee(self.guarantee_name or ("keyed" if self.proxied else "naked"))
 
     def validate(self, table: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
         naked = self.guarantee is Guarantee.NAKED
-        yield from check_opt_in(self.guarantee, self.allow_duplicates)
+        if self.guarantee_name or self.proxied:
+            yield from check_opt_in(self.guarantee, self.allow_duplicates)
+        else:
+            yield "guarantee", _NO_GUARANTEE
         if naked and self.proxied:
             yield "guarantee", "a proxy recognises repeats, also for an API that takes no keys; remove guarantee"
+        if self.secret_env and not self.proxied:
+            yield secret_key(table, "secret"), "needs proxied = true; for an API's own key, use authorization_env"
         if "url" not in table and not secret_key(table, "url"):
             yield "url", "missing: https://host/path that every path is added to, or url_env"
         for key in ("url", "forward_proxy"):
@@ -129,6 +149,9 @@ class Settings(TlsSettings):
     def secret_headers(self, environment: Mapping[str, str]) -> Headers:
         authorization = self.authorization_env and self.secret(environment, self.authorization_env)
         headers = tuple((name, self.secret(environment, variable)) for name, variable in self.headers_env)
+        if self.secret_env:
+            # During a rotation the proxy accepts each of the secrets, so the first will do.
+            headers += ((SECRET_HEADER, re.split(r"[,\s]", self.secret(environment, self.secret_env).strip())[0]),)
         if not authorization.isascii() or not authorization.isprintable():
             raise misconfigured(self.name, "its authorization contains characters that a header cannot carry")
         return (*headers, (self.authorization_header, authorization)) if authorization else headers

@@ -17,10 +17,10 @@ from ...base.errors import FenceError
 from ...base.logs import get_logger
 from ...base.token import FencingToken
 from ...outbox.capabilities import Binding, Success
-from ...outbox.resource import Answered, Attempt, AttemptOutcome, Fence, FenceMode, Found, ModeReport
+from ...outbox.resource import Attempt, AttemptOutcome, Fence, FenceMode, ModeReport, QueryResult, QueryStatus
 from ...outbox.sighting import Sighting
 from ..common.adapter import LedgerAdapter, fence_of
-from ..common.errors import unavailable
+from ..common.errors import unavailable, unsafe_target
 from ..common.ledger.decisions import Decisions
 from ..common.ledger.pruning import Row, choose_pruned
 from ..common.ledger.query import UNKNOWN, answer
@@ -166,8 +166,11 @@ class PostgresResource(LedgerAdapter):
                 await self._catalog.describe(connection)
 
     async def _sight(self, *, watch: bool) -> Sighting:
-        self._spare.for_drill()
         return await sight(self._connection, watch=watch)
+
+    def _mark_as_drill(self) -> None:
+        self._connection.mark_as_drill()
+        self._spare.mark_as_drill()
 
     async def claim(self, token: FencingToken, holder: str) -> Fence | None:
         async with self._lock, self._fenced(token, holder, claiming=True) as (connection, stored, newest):
@@ -189,7 +192,7 @@ class PostgresResource(LedgerAdapter):
                     singly.outcomes += await self._settle(token, holder, [attempt])
             return singly.outcomes
 
-    async def query(self, attempt: Attempt) -> Answered:
+    async def query(self, attempt: Attempt) -> QueryResult:
         row = await self._fetch_row(tables.QUERY, self.name, attempt.operation_id, attempt.lane, server=attempt._server)
         stored, newest = fence_in(self.name, row)
         self._claimed.check(stored, newest)
@@ -205,7 +208,7 @@ class PostgresResource(LedgerAdapter):
     async def _find_server(self, left: str = "") -> str:
         return await self._reader.find_server(left)
 
-    async def _look_up_successes(self, successes: Sequence[Success], server: str = "") -> list[Found]:
+    async def _look_up_successes(self, successes: Sequence[Success], server: str = "") -> list[QueryStatus]:
         rows = await self._reader.find_missing(successes, server)
         return judge_successes(successes, rows, self._cluster_id, self._claimed.token)
 
@@ -306,6 +309,7 @@ class PostgresResource(LedgerAdapter):
                     raise RetryWithSavepoints
                 await self._guard.batch_done(connection)
                 await self._catalog.executed(connection, {attempt.effect for attempt, _ in batch.applied})
+                self._check_safe()
                 try:
                     last = await self._record(connection, token, holder, batch)
                 except Exception as error:
@@ -337,6 +341,7 @@ class PostgresResource(LedgerAdapter):
         Yields the session, the stored fence, and the sequence number of the ledger's newest record.
         """
         await self._describe()
+        self._check_safe()
         with refusable(self.name, token, len(attempts)) as refusal:
             async with self._connection.transaction(of_batch=bool(attempts)) as connection:
                 if claiming:
@@ -352,6 +357,12 @@ class PostgresResource(LedgerAdapter):
                         await connection.execute(tables.FORGET_REFUSALS)
                 else:
                     yield connection, stored, newest
+
+    def _check_safe(self) -> None:
+        if self.guarantee_reason and not self._settings.allow_keyed:
+            self._connection.drop()  # That ends the transaction. The next connection examines everything again.
+            remedy = "turn fsync and full_page_writes on, and make the effects' tables LOGGED"
+            raise unsafe_target(self.name, self._connection.place, self.guarantee_reason, remedy)
 
     # -- the parts of the transaction --------------------------------------------------------------
 

@@ -38,11 +38,12 @@ _READ_UNLOGGED = """WITH RECURSIVE written AS (
         UNION SELECT inhrelid FROM pg_inherits JOIN written ON inhparent = written.oid
     )
     SELECT oid::regclass::text FROM pg_class WHERE relkind = 'r' AND relpersistence = 'u'
-        AND (oid IN (SELECT oid FROM written) OR relnamespace = 'fencepost'::regnamespace)"""
+        AND (oid IN (SELECT oid FROM written) OR relnamespace = 'fencepost'::regnamespace)
+        AND relnamespace IS DISTINCT FROM to_regnamespace('fencepost_scopes')"""
 """Finds the UNLOGGED tables that this transaction writes to, by the locks that it holds.
 
 Parsing a statement locks its target table. Tables that triggers and functions write to are locked only when the
-statement executes.
+statement executes. The UNLOGGED table of guards keeps no row beyond its transaction.
 """
 
 
@@ -100,7 +101,4 @@ class Catalog:
     async def _find_unlogged(self, session: Session) -> None:
         self._unlogged |= {name for (name,) in await session.fetch(_READ_UNLOGGED)}
         names = ", ".join(sorted(self._unlogged))
-        shortfall = names and f"it writes to UNLOGGED tables, which a crash or failover empties: {names}"
-        if shortfall and shortfall != self.shortfall:
-            _log.warning("not durable", resource=self._resource, reason=shortfall)
-        self.shortfall = shortfall
+        self.shortfall = names and f"it writes to UNLOGGED tables, which a crash or failover empties: {names}"

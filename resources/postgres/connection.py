@@ -155,10 +155,14 @@ class PostgresConnection:
     def _asyncpg(self) -> Any:
         return library(self._name, "postgres", "asyncpg")
 
-    def for_drill(self) -> PostgresConnection:
-        """Mark this connection's later sessions as a drill's. Returns another such connection that prepares nothing."""
+    def mark_as_drill(self) -> None:
+        """Keep this connection's later sessions from being taken for those of a living cluster."""
+        self._application = DRILL_APPLICATION + self._name
+
+    def onlooker(self) -> PostgresConnection:
+        """Another connection, which prepares nothing and is marked as a drill's."""
         other = self._another()
-        other._application = self._application = DRILL_APPLICATION + self._name
+        other.mark_as_drill()
         return other
 
     # -- opening -----------------------------------------------------------------------------------
@@ -270,12 +274,8 @@ class PostgresConnection:
                 next_step="ALTER ROLE ... RESET default_transaction_read_only",
             )
         lacking = [name for name in ("fsync", "full_page_writes") if row[name] == "off"]
-        shortfall = ""
-        if lacking:
-            shortfall = f"the server runs with {' and '.join(lacking)} off: a machine crash may lose committed writes"
-            if shortfall != self.shortfall:
-                _log.warning("not durable", resource=self._name, server=self.place, reason=shortfall)
-        self.shortfall = shortfall
+        shortfall = f"the server runs with {' and '.join(lacking)} off: a machine crash may lose committed writes"
+        self.shortfall = shortfall if lacking else ""
         self._direct &= row["pid"] == connection.get_server_pid()  # A pooler invents the pid in its handshake.
         self.seqscan = row["enable_seqscan"]
 

@@ -15,11 +15,12 @@ from ..common.errors import unusable
 from ..common.sql.named_parameters import number_parameters
 from ..common.sql.values import parameters_of, required_fields, result_keys, result_of
 from .connection import Session
+from .conversions import conversions_of, expected_texts
 from .errors import Cause, cause_of
 from .plans import ScaleProbe, plan_of, targets_of
 from .run import Runs
 from .tables import SCHEMA_NAME
-from .values import Type, fit, type_of
+from .values import Type, fit, is_text, type_of
 
 _STATEMENTS = ("INSERT", "UPDATE", "DELETE", "MERGE", "SELECT", "WITH")
 _PARAMETER = re.compile(r"(?:parameter|query argument) \$(\d+)")
@@ -98,7 +99,17 @@ class Statement:
                 self._types[index] = wanted.throughout(cast=True)
             elif wanted.name in ("numeric", "numeric[]") and not re.search(rounded, self.sql, re.IGNORECASE):
                 await connection.in_savepoint(self._find_scale, connection, index)
+        for number, name in dict.fromkeys(conversions_of(self.sql)):
+            if 0 < number <= len(self._types) and is_text(self._types[number - 1]) and name.lower() != "text":
+                await connection.in_savepoint(self._note_conversion, connection, number, name)
         return None
+
+    async def _note_conversion(self, connection: Session, number: int, name: str) -> None:
+        if oid := await connection.fetchval("SELECT to_regtype($1)::oid", name):
+            wanted = self._types[number - 1]
+            converted_to = (*wanted.converted_to, await type_of(connection, oid))
+            expected = expected_texts(self.sql, number)
+            self._types[number - 1] = wanted.throughout(converted_to=converted_to, expected=expected)
 
     async def _find_scale(self, connection: Session, index: int) -> None:
         wanted = self._types[index]

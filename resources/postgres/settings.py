@@ -11,7 +11,7 @@ from ...outbox.resource import Guarantee, Resource
 from ..common.errors import misconfigured
 from ..common.registration import Finding
 from ..common.server_url import is_malformed
-from ..common.shared_settings import ServerSettings, less_than_a_batch
+from ..common.shared_settings import ServerSettings, allow_keyed_setting, less_than_a_batch
 from ..common.tls import TlsSettings
 from .adapter import PostgresResource
 from .connection import PostgresBounds
@@ -44,6 +44,7 @@ class Settings(TlsSettings, ServerSettings):
         "lane_results", count(1, 100_000), "results that each lane keeps, with ordered-lane", default=256
     )
     batch_limit: int = setting("batch_limit", count(1, 10_000), "maximum commands per batch", default=256)
+    allow_keyed: bool = allow_keyed_setting()
     statement_timeout_ns: int = setting(
         "statement_timeout", DURATION, "how long a statement may take", default=PostgresBounds().statement_ns
     )

@@ -39,7 +39,7 @@ def sighting_steps(*, watch: bool) -> Generator[tuple[str, Sequence[Any]], list[
 
 async def sight(connection: PostgresConnection, *, watch: bool) -> Sighting:
     """Uses a connection of its own to the same address, which prepares nothing, and shows where that leads now."""
-    own = connection.for_drill()
+    own = connection.onlooker()
     try:
         async with own.transaction() as session:
             steps, rows = sighting_steps(watch=watch), None

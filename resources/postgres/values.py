@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import csv
 import functools
 import math
 import re
@@ -27,6 +28,8 @@ _INTEGERS = {"int2": 1 << 15, "int4": 1 << 31, "int8": 1 << 63, "oid": 1 << 32}
 _STRINGS = frozenset({"text", "varchar", "bpchar", "name", "uuid"})
 _TIMES = frozenset({"timestamptz", "timestamp", "date", "time", "timetz", "interval"})
 _GEOMETRY = frozenset({"point", "line", "lseg", "box", "path", "polygon", "circle"})
+_FRACTIONS = frozenset({"numeric", "float4", "float8", *_GEOMETRY})
+_PLAIN_NUMBER = "a plain number, as in -1250.5"
 _SENT_AS_TEXT = (*_JSON, *_TIMES, "numeric", "inet", "cidr", "bit", "varbit")
 _FLOAT4 = struct.Struct("!f")
 _DIMENSIONS_MAX = 6
@@ -42,6 +45,9 @@ _BOOLEANS = {
 
 _CLOCK = re.compile(r"(\d+:\d+(?::\d+)?|(?<=\d[T ])\d{6}|(?<=\dT)\d{4})(?:\.(\d+))?(.*)", re.IGNORECASE)
 _NOT_AN_OFFSET = re.compile(r"\b(?:AM|PM|AD|BC|Z|(?:Etc/)?(?:UTC|GMT))\b|[+-]0[0:]*(?![\d:])", re.IGNORECASE)
+_NOT_A_NUMBER = re.compile(r"(?<![a-z])(?:nan|inf|infinity)(?![a-z])", re.IGNORECASE)
+_NOT_A_TIME = re.compile(r"(?<![a-z])(?:now|today|tomorrow|yesterday|epoch|allballs|infinity)(?![a-z])", re.IGNORECASE)
+"""Words with a meaning of their own in PostgreSQL. NaN is greater than every number, so it passes a CHECK for >= 0."""
 
 _READ_RANGES = "SELECT oid, typname FROM pg_catalog.pg_type WHERE typtype IN ('r', 'm')"
 _READ_TYPE = """SELECT typname, typtype::text, typcategory = 'A', typtypmod, CASE typtype
@@ -67,6 +73,10 @@ class Type(NamedTuple):
     """The decimal places of the numeric column that the parameter is assigned to, if it limits them."""
     cast: bool = False
     """True if the SQL casts the parameter to a date or a float, which permits the loss of precision."""
+    converted_to: tuple[Type, ...] = ()
+    """The types that the SQL casts a text parameter to."""
+    expected: frozenset[str] = frozenset()
+    """The values of such a parameter that the SQL deals with by name."""
 
     def throughout(self, **changes: Any) -> Type:
         return self._replace(parts=tuple(part.throughout(**changes) for part in self.parts), **changes)
@@ -145,9 +155,17 @@ async def type_of(connection: Any, oid: int, name: str = "") -> Type:
     return Type(name, "enum" if code == "e" else "scalar")
 
 
+def is_text(wanted: Type) -> bool:
+    """Whether this is a type for text, or an array of one."""
+    return wanted.name.removesuffix("[]") in _STRINGS
+
+
 def fit(name: str, value: Any, wanted: Type) -> Any:
     """Convert a JSON value to what the driver expects for the type ``wanted``. Raises :class:`NotBindable`."""
     kind = wanted.name
+    if wanted.converted_to and type(value) is str and value not in wanted.expected:
+        for each in wanted.converted_to:
+            _check_words(name, value, each)
     if value is None or (type(value) is str and kind in _STRINGS and "\0" not in value):
         return value
     if isinstance(value, bytes):
@@ -184,9 +202,29 @@ def _scalar(name: str, value: Any, wanted: Type) -> Any:
         return value.encode()
     if "\0" in value:
         raise NotBindable(f"{name!r} has a NUL character, which PostgreSQL cannot store in text")
-    if kind in _TIMES and not (kind == "date" and wanted.cast):
-        _check_time(name, value, kind)
+    if kind == "numeric" and NUMBER_TEXT.fullmatch(value) is None:
+        raise _wrong_text(name, value, kind, _PLAIN_NUMBER)
+    if kind in _TIMES:
+        _check_words(name, value, wanted)
+        if not (kind == "date" and wanted.cast):
+            _check_time(name, value, kind)
     return value
+
+
+def _check_words(name: str, literal: str, wanted: Type) -> None:
+    """Refuse a literal of the type ``wanted`` if the server would read a word in it as a number or a time."""
+    if wanted.kind == "composite":
+        with contextlib.suppress(csv.Error):  # The server refuses a malformed literal.
+            for field, part in zip(next(csv.reader([literal.strip()[1:-1]])), wanted.parts, strict=False):
+                _check_words(name, field, part)
+    elif wanted.parts:
+        # In the literal of a range, infinity can only mean that the range has no end.
+        is_range = wanted.kind in ("range", "multirange")
+        _check_words(name, re.sub("(?i)infinity", "", literal) if is_range else literal, wanted.parts[0])
+    elif wanted.name in _TIMES and (found := _NOT_A_TIME.search(literal)):
+        raise _wrong_text(name, found[0], wanted.name, "the date or time in digits")
+    elif wanted.name in _FRACTIONS and (found := _NOT_A_NUMBER.search(literal)):
+        raise _wrong_text(name, found[0], wanted.name, _PLAIN_NUMBER)
 
 
 def _wrong_type(name: str, value: Any, kind: str) -> NotBindable:
@@ -232,7 +270,7 @@ def _float(name: str, value: Any, kind: str, cast: bool) -> float:
     number = value
     if isinstance(value, str):
         if NUMBER_TEXT.fullmatch(value) is None:
-            raise _wrong_text(name, value, kind, "a plain number, as in -1250.5")
+            raise _wrong_text(name, value, kind, _PLAIN_NUMBER)
         number = Decimal(value)
     elif not _is_number(value):
         raise _wrong_type(name, value, kind)
@@ -304,6 +342,7 @@ def _range(name: str, value: Any, wanted: Type) -> str:
     """Convert a range parameter, given as a literal such as ``"[1,5)"`` or as a list of two inclusive bounds."""
     (element,) = wanted.parts
     if isinstance(value, str):
+        _check_words(name, value, wanted)
         if element.name in _TIMES:
             for bound in value.split(","):
                 _check_time(name, bound.strip('{[()]}" '), element.name)

@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from ...base.errors import ConfigurationError
+from ...base.shapes import Shape
 from ...base.token import FencingToken
 from ...outbox.capabilities import Binding
 from ...outbox.resource import Attempt, AttemptOutcome, Fence, Guarantee
@@ -73,10 +74,13 @@ class PythonResource(HandlerAdapter):
     def _required_fields(self, effect: str) -> list[str]:
         return self._runner.effects[effect]._required_fields()
 
+    def _shapes(self, effect: str) -> list[Shape]:
+        return self._runner.effects[effect]._shapes()
+
     async def _try_binding(self, effect: str, attempts: Sequence[Attempt]) -> Binding:
         def misfit(attempt: Attempt) -> str:
             try:
-                self._runner.effects[effect]._decode(attempt.payload)
+                self._runner.effects[effect]._decode(attempt)
             except Exception as error:  # Decoding runs the validators of the application's types.
                 outcome = outcome_of(Phase.DECODING, error, self.guarantee)
                 return outcome.error if isinstance(outcome, AttemptOutcome) else str(outcome)

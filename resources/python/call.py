@@ -22,7 +22,7 @@ from typing import Any, NamedTuple, Protocol
 
 from ...base.errors import FenceError
 from ...base.mailbox import Mailbox
-from ...outbox.resource import AttemptOutcome
+from ...outbox.resource import Attempt, AttemptOutcome
 from .around import AroundHook, awaited, with_django_thread, within
 from .endings import CallEnd, Interrupted, NotStarted, Phase, printable
 from .generators import check_result
@@ -80,7 +80,7 @@ class Call:
         self,
         handler: HandlerRecord,
         context: Any,
-        payload: bytes = b"",
+        attempt: Attempt | None = None,
         *,
         mailbox: Mailbox,
         threads: ThreadPoolExecutor,
@@ -96,7 +96,7 @@ class Call:
         self.transaction = transaction
         self.threads = None if handler.on_loop else threads
         self.deadline = time.monotonic() + timeout_s
-        self._handler, self._payload, self._hooks, self._start_by = handler, payload, hooks, start_by
+        self._handler, self._attempt, self._hooks, self._start_by = handler, attempt, hooks, start_by
         self._mailbox, self._cleanup_s, self._on_end, self._hook_locals = mailbox, cleanup_s, on_end, hook_locals
         self._waiter: asyncio.Future[CallEnd] | None = None
         self._end: CallEnd | None = None
@@ -204,7 +204,7 @@ class Call:
         """Decode the payload, and call the function with ``arguments`` after it."""
         if self._handler.decode is not None:
             self.advance(Phase.DECODING)
-            arguments = self._handler.decode(self._payload), *arguments
+            arguments = self._handler.decode(self._attempt), *arguments
         self.advance(Phase.RUNNING)
         result = self._handler.function(self.context, *arguments)
         if type(result) not in _JSON_TYPES and inspect.isawaitable(result):

@@ -30,7 +30,7 @@ class Interrupted(Exception):
 
 
 class NotStarted(Exception):
-    """The function was not called, because it was too late for that or no thread could be started."""
+    """The function was not called, because it was too late, no thread could be started, or its type lacks a field."""
 
 
 class CallEnd(NamedTuple):

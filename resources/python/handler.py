@@ -9,13 +9,13 @@ from dataclasses import dataclass
 from typing import Any
 
 from ...base import values
+from ...base.shapes import Shape
 from ...outbox.handlers import ClaimContext, EffectContext, Permanent
-from ...outbox.resource import Found
+from ...outbox.resource import Attempt, QueryStatus
 from ...outbox.state.codec import OMITTED_RESULT
 from ..common.handlers import TIMEOUT_NS
 from ..common.ledger.query import Lookup
 from ..common.outcomes import RESULT_BYTES_MAX
-from .endings import printable
 
 Handler = Callable[[EffectContext, Any], Any]
 """``handler(context, payload)``, plain or async. The payload is decoded JSON, or else bytes. The result must be
@@ -37,8 +37,8 @@ class HandlerRecord:
     on_loop: bool
     """Whether it runs on the event loop, and not on a thread."""
     timeout_s: float
-    decode: Callable[[bytes], Any] | None = None
-    """Makes the second argument from the payload. None if the function takes only a context."""
+    decode: Callable[[Any], Any] | None = None
+    """Makes the second argument from the attempt. None if the function takes only a context."""
     encode: Callable[[Any, Any], Any] = lambda context, result: result
     inherits_context: bool | None = None
     """Whether a call starts with a copy of its host's context variables. If None, only a call on the loop does."""
@@ -63,17 +63,20 @@ class PythonEffect:
     def _required_fields(self) -> list[str]:
         return []
 
+    def _shapes(self) -> list[Shape]:
+        return []
+
     def _is_typed(self) -> bool:
         return False
 
     def _on_loop(self, function: Handler) -> bool:
         return is_async(function)
 
-    def _decode(self, payload: bytes) -> Any:
+    def _decode(self, attempt: Attempt) -> Any:
         try:
-            return values.parse(payload)
+            return values.parse(attempt.payload)
         except values.NotJson:
-            return payload
+            return attempt.payload
         except values.InvalidValue as error:
             raise Permanent(f"payload: {error}") from None
 
@@ -82,7 +85,7 @@ class PythonEffect:
         try:
             encoded = values.encode(result)
         except Exception as error:  # Encoding may execute the result's own code.
-            context.log.warning("result_not_json", error=printable(error))
+            context.log.warning("result_not_json", error=error)
             return OMITTED_RESULT
         if len(encoded) > RESULT_BYTES_MAX:
             context.log.warning("result_too_large", bytes=len(encoded), limit=RESULT_BYTES_MAX)
@@ -91,8 +94,8 @@ class PythonEffect:
 
     def _lookup(self, context: EffectContext, answer: Any) -> Lookup:
         if answer is None or answer is False:
-            return Lookup(Found.UNKNOWN if answer is None else Found.NOT_APPLIED)
-        return Lookup(Found.APPLIED, self._encode(context, answer))
+            return Lookup(QueryStatus.UNKNOWN if answer is None else QueryStatus.NOT_APPLIED)
+        return Lookup(QueryStatus.APPLIED, self._encode(context, answer))
 
 
 def is_async(function: Any) -> bool:

@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 from ...base.errors import ConfigurationError, FenceError, Outcome, ResourceUnavailable
 from ...base.logs import get_logger
 from ...base.mailbox import Mailbox
+from ...base.shapes import COLUMNS_KEY
 from ...base.token import FencingToken
 from ...outbox import failures
 from ...outbox.capabilities import EffectUnusable
@@ -203,7 +204,7 @@ class HandlerRunner:
             start_by = StartBy(attempt._start_by, PAST_DEADLINE)
         key: CallKey = "handler", attempt.operation_id
         context = self._context(leader, attempt, timeout_s)
-        return self._call(key, handler, context, timeout_s, attempt.payload, start_by, transaction)
+        return self._call(key, handler, context, timeout_s, attempt, start_by, transaction)
 
     async def finish(self, call: Call) -> AttemptOutcome:
         """Wait for the attempt's outcome. Raises :class:`FenceError` if the resource has refused the leader's token."""
@@ -235,7 +236,7 @@ class HandlerRunner:
         if self.live.occupies_thread(key):
             return Lookup(error="an earlier query is still running")
         context = self._context(leader, attempt, timeout_s)
-        end = await self._answer(self._call(key, query, context, timeout_s, attempt.payload))
+        end = await self._answer(self._call(key, query, context, timeout_s, attempt))
         if isinstance(end.error, Interrupted):
             context.log.warning("query_raised", error=str(end.error))
         lookup: Lookup = end.value if end.error is None else Lookup(error=self._unless_refused(end.error))
@@ -269,7 +270,7 @@ class HandlerRunner:
         handler: HandlerRecord,
         context: EffectContext | ClaimContext,
         timeout_s: float,
-        payload: bytes = b"",
+        attempt: Attempt | None = None,
         start_by: StartBy = ANY_TIME,
         transaction: TransactionStep | None = None,
     ) -> Call:
@@ -279,7 +280,7 @@ class HandlerRunner:
         call = Call(
             handler,
             context,
-            payload,
+            attempt,
             mailbox=mailbox,
             threads=self.open_threads(),
             timeout_s=timeout_s,
@@ -315,10 +316,12 @@ class HandlerRunner:
             context.log.warning("query_raised", exc_info=error)
         elif role == "handler":
             failures.remember(operation_id, error)
-            if not isinstance(error, Retryable | Permanent):
+            if not isinstance(error, Retryable | Permanent) and failures.is_logged(context.attempt):
                 context.log.warning("handler raised", exc_info=error)
 
     def _context(self, leader: Leader, attempt: Attempt, timeout_s: float) -> EffectContext:
+        metadata = dict(attempt.metadata)
+        metadata.pop(COLUMNS_KEY, None)  # A handler may pass its metadata on to commands of its own.
         return EffectContext(
             operation_id=attempt.operation_id,
             index=attempt.index,
@@ -333,7 +336,7 @@ class HandlerRunner:
             lane=attempt.lane,
             holder=leader.holder,
             cluster_id=leader.cluster_id,
-            metadata=dict(attempt.metadata),
+            metadata=metadata,
         )
 
     def _function(self, what: str, function: str | Callable[..., Any]) -> Callable[..., Any]:

@@ -1,7 +1,7 @@
 """A Redis or Valkey server as a resource. One atomic script checks the fence, deduplicates and applies.
 
 It is ``fenced`` with ``appendonly yes`` and ``appendfsync always`` and no replicas. Otherwise a crash or a failover can
-lose acknowledged writes, including the fence, and it reports ``keyed``.
+lose acknowledged writes, including the fence. It is then refused, or with ``allow_keyed`` reports ``keyed``.
 """
 
 from __future__ import annotations
@@ -12,12 +12,12 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 from urllib.parse import parse_qs
 
-from ...base.logs import get_logger
 from ...base.token import FencingToken
 from ...outbox.capabilities import Binding
-from ...outbox.resource import Answered, Attempt, AttemptOutcome, Fence
+from ...outbox.resource import Attempt, AttemptOutcome, Fence, QueryResult
 from ..common.adapter import LedgerAdapter, fence_of
 from ..common.binding import try_each
+from ..common.errors import unsafe_target
 from ..common.ledger.query import UNKNOWN, answer
 from ..common.ledger.records import StoredFence, check_fence, check_kept, check_release, log_refusal
 from ..common.outcomes import (
@@ -42,8 +42,7 @@ from .numbers import check_numbers
 if TYPE_CHECKING:
     from .settings import Settings
 
-
-_log = get_logger(__name__)
+_REMEDY = "correct that at the server, which needs appendonly yes and appendfsync always"
 
 
 class RedisResource(LedgerAdapter):
@@ -90,12 +89,16 @@ class RedisResource(LedgerAdapter):
             tls=settings.tls(environment),
         )
         self._lock = asyncio.Lock()
-        self._warned = ""
 
     @property
     def guarantee_reason(self) -> str:
         if self._settings.forget_after_ns:
             return "operations are forgotten after a while (forget_after)"
+        return self._shortfall
+
+    @property
+    def _shortfall(self) -> str:
+        """Why the server cannot be fenced; empty if it can."""
         if self._connection.replicated and not (self._settings.assume_no_failover or self._connection.shortfall):
             return (
                 "the server is replicated, and a failover can lose acknowledged effects and the fence; if no replica "
@@ -116,21 +119,13 @@ class RedisResource(LedgerAdapter):
         :class:`ResourceUnavailable`."""
         async with self._lock:
             await self._connection.open()
-            self._warn()
             templates = self._templates.items()
             arities = await self._connection.arities({name for _, each in templates for name, _ in each.lengths})
             self.unusable_effects = {effect: why for effect, each in templates if (why := each.misfit(arities))}
 
-    def _warn(self) -> None:
-        reason = self.guarantee_reason
-        if reason and reason != self._warned:
-            _log.warning("keyed, not fenced", resource=self.name, server=self._connection.place, reason=reason)
-        self._warned = reason
-
     async def claim(self, token: FencingToken, holder: str) -> Fence | None:
         async with self._lock:
             await self._connection.open(examine=True)
-            self._warn()
             stored, _ = await self._act(token, holder, None)
             self._claimed.made(token, holder)
         return fence_of(stored)
@@ -140,7 +135,7 @@ class RedisResource(LedgerAdapter):
             _, answers = await self._act(token, holder, [self._encode(attempt) for attempt in attempts])
         return [_outcome(attempt, *answer) for attempt, answer in zip(attempts, answers, strict=True)]
 
-    async def query(self, attempt: Attempt) -> Answered:
+    async def query(self, attempt: Attempt) -> QueryResult:
         async with self._lock:
             *fence, partial, record = await self._connection.evaluate(
                 script.QUERY, self._keys[:2], [attempt.operation_id]
@@ -158,7 +153,6 @@ class RedisResource(LedgerAdapter):
             # Read the server's settings again. While no commands arrive, nothing else would notice that they have
             # changed.
             await self._connection.open(examine=True)
-            self._warn()
             return self._stored(*await self._connection.act("HMGET", self._keys[0], "cluster", "token", "holder"))
 
     async def release(self, token: FencingToken, holder: str, owner: str) -> bool:
@@ -200,6 +194,9 @@ class RedisResource(LedgerAdapter):
     async def _act(
         self, token: FencingToken, holder: str, attempts: list[list[Any]] | None
     ) -> tuple[StoredFence | None, list[tuple[bytes, bytes]]]:
+        await self._connection.open()  # A new connection may lead to a server with other settings.
+        if self._shortfall and not self._settings.allow_keyed:
+            raise unsafe_target(self.name, self._connection.place, self._shortfall, _REMEDY)
         now_ns = self._time_ns()
         words = [
             self._cluster_id,
@@ -212,7 +209,6 @@ class RedisResource(LedgerAdapter):
         ]
         code, *fence, answers, replication = await self._connection.evaluate(script.SCRIPT, self._keys, words)
         self._connection.note_replication(replication)
-        self._warn()
         stored = self._stored(*fence)
         if code != script.PASSED:
             log_refusal(self.name, code.decode(), token, len(attempts or ()))

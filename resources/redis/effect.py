@@ -18,6 +18,7 @@ from ..common.shared_settings import word_lists
 from ..common.templates import template as payload_template
 from ..common.templates.escaping import document
 from ..common.templates.template import Escape, NotBindable, Slot, Values, required_fields
+from .numbers import check_finite
 from .script import KEY_PREFIX, READS, undo_commands, unpack
 
 COMMANDS = frozenset(
@@ -56,6 +57,7 @@ class Template:
         if not commands:
             raise self._error("there is no command")
         self._commands = [self._parse(words) for words in commands]
+        self._written = commands
         self.lengths = [(words[0].upper(), len(words)) for words in commands]
         """The name of each Redis command, and its number of words, which no payload changes."""
         self.undo_commands = {needed for words in commands[:-1] for needed in undo_commands(words[0].upper())}
@@ -89,7 +91,8 @@ class Template:
         """Fill in the Redis commands from the payload. Raises :class:`NotBindable`, naming what is missing."""
         values = Values(attempt)
         filled = [[word.bytes(values) for word in command] for command in self._commands]
-        for command in filled:
+        for command, written in zip(filled, self._written, strict=True):
+            check_finite(command, written)
             if command[1].startswith(KEY_PREFIX):
                 raise NotBindable(f"the key {command[1].decode(errors='replace')!r} is one of fencepost's own")
         return filled

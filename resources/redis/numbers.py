@@ -6,6 +6,7 @@ import re
 from collections.abc import Sequence
 
 from ...base.values import shown
+from ..common.sql.values import NUMBER_TEXT
 from ..common.templates.template import NotBindable
 
 _INTEGERS = {
@@ -32,6 +33,15 @@ def check_numbers(commands: Sequence[Sequence[bytes]]) -> None:
                 raise _refusal(words[0], "an integer of 64 bits", word)
             if position in floats and not _FLOAT.fullmatch(word):
                 raise _refusal(words[0], "a number", word)
+
+
+def check_finite(words: Sequence[bytes], written: Sequence[str]) -> None:
+    """Refuse a number that Redis would take although it is no plain one, such as ``inf`` or ``0x10``, unless the effect
+    itself has ``written`` it. Raises :class:`NotBindable`."""
+    for position in _positions(words)[1]:
+        text = words[position].decode(errors="replace") if position < len(words) else "0"
+        if not NUMBER_TEXT.fullmatch(text) and text != written[position]:
+            raise _refusal(words[0], "a number", words[position])
 
 
 def _positions(words: Sequence[bytes]) -> tuple[Sequence[int], Sequence[int]]:

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from ...base.settings import BOOL, DURATION, PAUSE, count, setting
 from ...base.units import SECOND
 from ...outbox.resource import Guarantee, Resource
-from ..common.shared_settings import ServerSettings
+from ..common.shared_settings import ServerSettings, allow_keyed_setting
 from ..common.tls import ClientTls, TlsSettings
 from .adapter import RedisResource
 from .effect import RedisEffect, Template
@@ -37,6 +37,7 @@ class Settings(ServerSettings, TlsSettings):
     assume_no_failover: bool = setting(
         "assume_no_failover", BOOL, "assume that no replica of the server is ever promoted", default=False
     )
+    allow_keyed: bool = allow_keyed_setting()
     answer_timeout_ns: int = setting("answer_timeout", DURATION, "how long one answer may take", default=5 * SECOND)
 
     def make(self, cluster_id: str, environment: Mapping[str, str]) -> Resource:

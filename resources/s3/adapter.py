@@ -18,8 +18,10 @@ from ...base.logs import get_logger
 from ...base.token import FencingToken
 from ...base.values import InvalidValue
 from ...outbox.capabilities import Binding
-from ...outbox.resource import Answered, Attempt, AttemptOutcome
+from ...outbox.first_use import FirstUse
+from ...outbox.resource import Attempt, AttemptOutcome, Guarantee, QueryResult
 from ..common.binding import try_each
+from ..common.errors import unsafe_target
 from ..common.ledger.bounded_adapter import BoundedAdapter, Change
 from ..common.ledger.bounded_ledger import BoundedLedger
 from ..common.ledger.compare_and_set import CompareAndSet
@@ -79,6 +81,7 @@ class S3Resource(BoundedAdapter):
             self.name, place, credentials, settings.connect_timeout_ns, settings.answer_timeout_ns, time_ns
         )
         self._document = CompareAndSet(self._object)
+        self._first_use = FirstUse(self.name, Guarantee.FENCED, Guarantee.KEYED)
         self._writer = secrets.token_hex(8)
         self._lock = asyncio.Lock()
 
@@ -97,12 +100,19 @@ class S3Resource(BoundedAdapter):
         async with self._lock:
             await self._object.client.open()
             await self._object.test()
+            if self.guarantee_reason and not self._settings.allow_keyed:
+                self._object.tested = False  # The next try notices an upgrade of the store.
+                raise unsafe_target(
+                    self.name, f"bucket {self._settings.bucket}", self.guarantee_reason, "upgrade the store"
+                )
+        if self._first_use.needs_fence and await self._read_fence() is None:
+            raise self._first_use.refusal(f"its object in the bucket {self._settings.bucket} is missing")
 
     async def close(self) -> None:
         async with self._lock:
             await self._object.client.close()
 
-    async def query(self, attempt: Attempt) -> Answered:
+    async def query(self, attempt: Attempt) -> QueryResult:
         ledger = await self._ledger()
         claimed = self._claimed.held(ledger.fence)
         return UNKNOWN if claimed is None else ledger.find(attempt, claimed)
@@ -138,7 +148,7 @@ class S3Resource(BoundedAdapter):
         try:
             await self._change(token, holder, lambda ledger, _: ledger.refuse(token, holder, operations, code, now_ns))
         except (ResourceUnavailable, ConfigurationError) as reason:
-            _log.warning("refusal_not_recorded", resource=self.name, reason=str(reason))
+            _log.warning("refusal_not_recorded", resource=self.name, reason=reason)
 
 
 class _Batch:

@@ -12,6 +12,7 @@ from urllib.parse import quote, urlsplit
 
 from ...base.errors import ConfigurationError, ResourceUnavailable
 from ...base.logs import get_logger
+from ...base.redaction import Quoted
 from ..common.errors import unavailable
 from ..common.http.client import HttpClient, retry_after_ns
 from ..common.http.request import NoAnswer, NotSent, Reply
@@ -133,12 +134,12 @@ class S3Object:
         reply = await self._send("PUT", _PROBE, self._if_match(NO_SUCH_ETAG), suffix)
         if reply.status == 429 or reply.status >= 500:
             raise self._unavailable(reply)
+        self.shortfall = ""
         if reply.status == 200:
             self.shortfall = (
                 "the store ignores If-Match on a missing object; MinIO releases that do so also ignore conditions "
                 "while they lack read quorum, so a deposed leader could overwrite the object"
             )
-            _log.warning("keyed, not fenced", resource=self._name, reason=self.shortfall)
             await self._send("DELETE", b"", {}, suffix)
 
     async def _probe(self, condition: dict[str, str], *, made: bool) -> None:
@@ -224,14 +225,17 @@ class S3Object:
 
     def _unavailable(self, reply: Reply, hint: str = "") -> ResourceUnavailable:
         message = _MESSAGE.search(reply.body)
-        why = f"{reply.status} {_code(reply)} {message[1].decode(errors='replace') if message else ''}".rstrip()
-        return unavailable(
+        text = message[1].decode(errors="replace") if message else ""
+        why = f"{reply.status} {_code(reply)} {text}".rstrip()
+        error = unavailable(
             self._name,
             f"{self._url} refuses: {why}{hint}",
             "none needed: it is retried"
             if reply.status == 429
             else "check bucket, region, credentials and the clock of this machine",
         )
+        error.__cause__ = Quoted(text)
+        return error
 
 
 def _code(reply: Reply) -> str:

@@ -10,7 +10,7 @@ from ...base.units import SECOND
 from ...outbox.resource import Guarantee, Resource
 from ..common.http.client import uses_tls
 from ..common.secret_files import SecretFile
-from ..common.shared_settings import VARIABLE, BoundedLedgerSettings, http_url
+from ..common.shared_settings import VARIABLE, BoundedLedgerSettings, allow_keyed_setting, http_url
 from ..common.tls import TlsSettings
 from .adapter import S3Resource
 from .effect import S3Effect, Step
@@ -50,6 +50,7 @@ class Settings(BoundedLedgerSettings, TlsSettings):
         "how large the object may grow; it is read and written whole",
         default=8 << 20,
     )
+    allow_keyed: bool = allow_keyed_setting()
     connect_timeout_ns: int = setting("connect_timeout", DURATION, "how long connecting may take", default=3 * SECOND)
     answer_timeout_ns: int = setting("answer_timeout", DURATION, "how long one answer may take", default=10 * SECOND)
 

@@ -16,10 +16,21 @@ from ...base import values
 from ...base.errors import CommandInvalid, FenceError, Outcome, ResourceUnavailable
 from ...base.logs import get_logger
 from ...base.metadata import trace_context
+from ...base.redaction import Quoted
 from ...base.settings import DURATION, setting
+from ...base.shapes import Shape
 from ...base.token import FencingToken
 from ...outbox.capabilities import Binding, Occupied, Success
-from ...outbox.resource import WORKER_LOST, Attempt, AttemptOutcome, AttemptStatus, Fence, Found, Guarantee, StoredFence
+from ...outbox.resource import (
+    WORKER_LOST,
+    Attempt,
+    AttemptOutcome,
+    AttemptStatus,
+    Fence,
+    Guarantee,
+    QueryStatus,
+    StoredFence,
+)
 from ...outbox.sighting import Sighting
 from ...outbox.state.codec import OMITTED_RESULT
 from ..common.adapter import fence_of
@@ -79,7 +90,7 @@ class ServiceResource(HandlerAdapter):
     """
 
     kind = "service"
-    one_per_lane = True
+    one_per_lane = _has_workers = True
 
     def __init__(self, settings: Settings, cluster_id: str, environment: Mapping[str, str]) -> None:
         name, url, effects = settings.name, settings.url, settings.effects
@@ -98,6 +109,7 @@ class ServiceResource(HandlerAdapter):
         self._secrets = settings.secrets(environment)
         self._configured_s = {effect: protocol.seconds_of(each.timeout_ns) for effect, each in effects.items()}
         self._described_s: dict[str, float | None] = {}
+        self._described_shapes: dict[str, list[Shape]] = {}
         self._client = HttpClient(
             name,
             self.kind,
@@ -135,6 +147,9 @@ class ServiceResource(HandlerAdapter):
         if error == _TOO_LARGE:
             return "raise the balancer's limit for request bodies, such as client_max_body_size in nginx"
         return _CHECK_SERVICE if error.startswith((WORKER_LOST, "the worker refuses")) else ""
+
+    def _shapes(self, effect: str) -> list[Shape]:
+        return self._described_shapes.get(effect, [])
 
     async def _try_binding(self, effect: str, attempts: Sequence[Attempt]) -> Binding:
         return Binding([""] * len(attempts), "the handler runs in a worker, which alone knows the type of its payload")
@@ -186,6 +201,7 @@ class ServiceResource(HandlerAdapter):
         reply = await self._require("describe", token, holder, "done")
         effects, self.batch_limit = reply.effects or {}, min(reply.batch_limit, self._configured_batch_limit)
         self._described_s.update((name, each.timeout_s) for name, each in effects.items() if name in self.effects)
+        self._described_shapes = {name: each.shapes for name, each in effects.items()}
         self.missing_effects, self._workers_keep_ledger = self.effects.difference(effects), reply.ledger
         self._has_ledger = reply.ledger and reply.look_up and self.guarantee is Guarantee.FENCED
 
@@ -244,7 +260,7 @@ class ServiceResource(HandlerAdapter):
         with as_outage():
             return await self._require("look_up", token, holder, "done", **fields)
 
-    async def _look_up_successes(self, successes: Sequence[Success], server: str = "") -> list[Found]:
+    async def _look_up_successes(self, successes: Sequence[Success], server: str = "") -> list[QueryStatus]:
         """During a deploy, an older worker may refuse the call. That counts as an outage, so the leader asks again."""
         if not self._has_ledger:
             return await super()._look_up_successes(successes)
@@ -252,7 +268,7 @@ class ServiceResource(HandlerAdapter):
         if len(reply.found) != len(successes):
             why = f"a worker gave {len(reply.found)} answers for {len(successes)} commands"
             raise unavailable(self.name, why, "correct the worker's reply to the action look_up")
-        return [protocol.FINDINGS.get(each, Found.UNKNOWN) for each in reply.found]
+        return [protocol.FINDINGS.get(each, QueryStatus.UNKNOWN) for each in reply.found]
 
     async def _stored_fence(self) -> StoredFence | None:
         found = (await self._require("fence", *_NOBODY, "done")).fence
@@ -410,9 +426,9 @@ class ServiceResource(HandlerAdapter):
         except (NotSent, NoAnswer) as error:
             return Lookup(error=f"{WORKER_LOST}: {error}", transient=True)
         if reply.outcome == "done":
-            return Lookup(Found.APPLIED, self._result(reply, attempt.operation_id))
+            return Lookup(QueryStatus.APPLIED, self._result(reply, attempt.operation_id))
         if reply.outcome == "not_applied":
-            return Lookup(Found.NOT_APPLIED)
+            return Lookup(QueryStatus.NOT_APPLIED)
         return Lookup(error=reply.error, transient=reply.outcome in ("missing", "not_attempted"))
 
     def _result(self, reply: Verdict, operation_id: str) -> bytes:
@@ -446,7 +462,9 @@ class ServiceResource(HandlerAdapter):
             raise Occupied(reply.error, outcome=Outcome.RETRY)
         if reply.outcome not in outcomes:
             why = _reason(reply).removeprefix(f"resource {self.name!r}: ")
-            raise unavailable(self.name, why, "see the log of the workers; the call is retried, and commands wait")
+            raise unavailable(
+                self.name, why, "see the log of the workers; the call is retried, and commands wait"
+            ) from Quoted(why)
         return reply
 
     def _unreachable(self, error: Exception) -> ResourceUnavailable:

@@ -16,9 +16,10 @@ from msgspec import Meta, Raw, Struct
 
 from ...base import values
 from ...base.errors import DuplicateGeneration, FenceError, StaleLeader, WrongCluster
+from ...base.shapes import Shape
 from ...base.token import FencingToken
 from ...outbox.capabilities import Success
-from ...outbox.resource import Attempt, AttemptStatus, AttemptWithMetadata, Found, Guarantee
+from ...outbox.resource import Attempt, AttemptStatus, AttemptWithMetadata, Guarantee, QueryStatus
 from ...outbox.sighting import Sighting
 
 CALL_HEADER = "Fencepost-Call"
@@ -45,7 +46,7 @@ STATUSES = {
 }
 """What an outcome of ``execute`` means for the attempt."""
 
-FINDINGS = {"done": Found.APPLIED, "not_applied": Found.NOT_APPLIED, "unknown": Found.UNKNOWN}
+FINDINGS = {"done": QueryStatus.APPLIED, "not_applied": QueryStatus.NOT_APPLIED, "unknown": QueryStatus.UNKNOWN}
 """What an outcome of ``query``, or an item of the reply to ``look_up``, says about a command."""
 
 REJECTIONS: dict[str, type[FenceError]] = {
@@ -195,6 +196,8 @@ class WorkerCall(Struct, kw_only=True, omit_defaults=True):
 
 class EffectDescription(Struct, omit_defaults=True):
     timeout_s: Seconds | None = None
+    shapes: list[Shape] = []
+    """The fields that the handler takes, for the check before a bulk run."""
 
 
 class WorkerClock(Struct):

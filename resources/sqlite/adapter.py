@@ -17,11 +17,11 @@ from ...base.errors import FenceError, FencepostError, Outcome, ResourceUnavaila
 from ...base.logs import get_logger
 from ...base.token import FencingToken
 from ...outbox.capabilities import Binding, EffectUnusable, Success
-from ...outbox.resource import Answered, Attempt, AttemptOutcome, Fence, FenceMode, Found, ModeReport
+from ...outbox.resource import Attempt, AttemptOutcome, Fence, FenceMode, ModeReport, QueryResult, QueryStatus
 from ...outbox.sighting import Sighting
 from ..common.adapter import LedgerAdapter, ResourceThread, fence_of
 from ..common.binding import aside
-from ..common.errors import as_outage
+from ..common.errors import as_outage, unsafe_target
 from ..common.ledger.decisions import Decisions
 from ..common.ledger.modes import check_step
 from ..common.ledger.pruning import Row, choose_pruned
@@ -42,7 +42,7 @@ from ..common.sql.successes import ids_of, judge_successes
 from . import tables, trial
 from .batch import Batch
 from .connection import SqliteConnection
-from .effect import Statement, TableMissing
+from .effect import TableMissing
 from .guard import Guard
 from .sighting import sight
 
@@ -75,15 +75,15 @@ class SqliteResource(LedgerAdapter):
         super().__init__(settings.name, settings.effects, cluster_id, settings.batch_limit, time_ns)
         self._settings = settings
         name = self.name
-        warned: set[tuple[str, str]] = set()
-        self._statements = {key: Statement(name, key, each.sql, warned) for key, each in settings.effects.items()}
+        self._statements = {key: settings.statement(key) for key in settings.effects}
         self._connection = SqliteConnection(
             name,
             settings.path.absolute(),
             schema=settings.schema,
             busy_timeout_ms=busy_timeout_ms,
-            foreign_keys=settings.foreign_keys,
+            foreign_keys=None if settings.assumes_foreign_keys else bool(settings.foreign_keys),
         )
+        self._first_use = self._connection.first_use
         self._pause = pause or time.sleep
         self._claimed_generation = 0
         self._guard = Guard(name)
@@ -143,13 +143,13 @@ class SqliteResource(LedgerAdapter):
     async def release(self, token: FencingToken, holder: str, owner: str) -> bool:
         return await self._thread.call(self._release, token, holder, owner)
 
-    async def query(self, attempt: Attempt) -> Answered:
+    async def query(self, attempt: Attempt) -> QueryResult:
         return await self._thread.call(self._query, attempt)
 
-    async def _look_up_successes(self, successes: Sequence[Success], server: str = "") -> list[Found]:
+    async def _look_up_successes(self, successes: Sequence[Success], server: str = "") -> list[QueryStatus]:
         """This waits for the current batch. A second connection could pair a replaced file with the old file's WAL."""
 
-        def read() -> list[Found]:
+        def read() -> list[QueryStatus]:
             with self._connection.transaction(write=False) as connection:
                 rows = connection.execute(tables.FIND_MISSING, (self.name, ids_of(successes), self.name)).fetchall()
             return judge_successes(successes, rows, self._cluster_id, self._claimed.token)
@@ -180,6 +180,8 @@ class SqliteResource(LedgerAdapter):
     # -- on the thread -----------------------------------------------------------------------------
 
     def _open(self) -> None:
+        if self._first_use.starts_anew:
+            self._connection.drop()  # It may still have a deleted file open.
         connection = self._connection.open(create=self._connection.generation == 0)
         if self.unusable_effects:
             # An operator may have repaired the effect by replacing the file. Only a transaction detects that.
@@ -213,7 +215,7 @@ class SqliteResource(LedgerAdapter):
         self._claimed.made(token, holder, newest)
         return True
 
-    def _query(self, attempt: Attempt) -> Answered:
+    def _query(self, attempt: Attempt) -> QueryResult:
         with self._connection.transaction(write=False) as connection:
             self._check_claimed()
             stored, newest = self._stored_fence(connection)
@@ -334,7 +336,12 @@ class SqliteResource(LedgerAdapter):
         Yields the connection, the stored fence, and the sequence number of the ledger's newest record.
         """
         with refusable(self.name, token, len(attempts)) as refusal, self._connection.transaction() as connection:
-            if not claiming:
+            if self.guarantee_reason and not self._settings.allow_keyed:
+                remedy = "keep the file on a local disk, and leave its journal_mode at wal"
+                raise unsafe_target(self.name, self._settings.path, self.guarantee_reason, remedy)
+            if claiming:
+                self._connection.check_fenced(connection)
+            else:
                 self._check_claimed()
             stored, newest = self._stored_fence(connection)
             self._claimed.check(stored, newest, claiming=claiming)

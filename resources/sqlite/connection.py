@@ -13,6 +13,9 @@ from urllib.parse import quote
 
 from ...base.errors import ConfigurationError, FencepostError, Outcome, ResourceUnavailable
 from ...base.logs import get_logger
+from ...base.private_files import create_database
+from ...outbox.first_use import FirstUse
+from ...outbox.resource import Guarantee
 from ..common.errors import misconfigured, unavailable
 from ..common.outcomes import failed
 from ..common.sql.ledger import BatchRefused, check_format, schema_error
@@ -23,18 +26,23 @@ from .tables import READ_FORMAT, SCHEMA, SCHEMA_VERSION, WRITE_FORMAT
 
 _log = get_logger(__name__)
 
+_HAS_FENCE = "SELECT 1 FROM fencepost_fence WHERE resource = ?"
 MOUNTS = Path("/proc/self/mounts")
 _NETWORK = re.compile(
     r"nfs\d?|cifs|smb3|smbfs|ceph|lustre|afs|fuse\.(sshfs|glusterfs|ceph.*|s3fs|gcsfuse|rclone|juicefs)"
 )
-_UNENFORCED_KEYS = """SELECT DISTINCT name FROM sqlite_master, pragma_foreign_key_list(name)
-    WHERE type = 'table' AND NOT (SELECT foreign_keys FROM pragma_foreign_keys)"""
 
 
 class SqliteConnection:
-    """A connection to the database file. Use it through ``transaction``, which detects a replaced file."""
+    """A connection to the database file. Use it through ``transaction``, which detects a replaced file.
 
-    def __init__(self, name: str, path: Path, *, schema: str, busy_timeout_ms: int, foreign_keys: bool = False) -> None:
+    With ``foreign_keys=None``, they are enforced once the schema has run, so that a DROP TABLE there cascades nowhere.
+    """
+
+    def __init__(
+        self, name: str, path: Path, *, schema: str, busy_timeout_ms: int, foreign_keys: bool | None = False
+    ) -> None:
+        self.first_use = FirstUse(name, Guarantee.FENCED, Guarantee.KEYED)
         self._name = name
         self._path = path
         self._schema = schema
@@ -57,12 +65,17 @@ class SqliteConnection:
         """Connect if necessary. Raises :class:`ConfigurationError`, or :class:`ResourceUnavailable` if transient."""
         if self._connection is not None:
             return self._connection
+        if not self.first_use.may_create and not self._path.exists():
+            raise self.first_use.refusal(f"{self._path} does not exist")
         if not self._path.parent.is_dir():
             raise misconfigured(
                 self._name, f"the directory {self._path.parent} does not exist", f"mkdir -p {self._path.parent}"
             )
         # A missing file is not recreated, because an empty ledger has no fence.
-        uri = f"file:{quote(str(self._path))}?mode={'rwc' if create else 'rw'}"
+        create = self.first_use.starts_anew or (create and self.first_use.may_create)
+        if create:
+            create_database(self._path)
+        uri = f"file:{quote(str(self._path))}?mode=rw"
         try:
             connection = sqlite3.connect(uri, uri=True, isolation_level=None, timeout=self._busy_timeout_ms / 1000)
         except sqlite3.Error as error:
@@ -82,6 +95,9 @@ class SqliteConnection:
 
     def _prepare(self, connection: sqlite3.Connection) -> None:
         try:
+            # Another program may have created an empty file. Leave it untouched, since a write-ahead log beside it
+            # would damage the right file when that is put back.
+            self.check_fenced(connection)
             connection.execute("PRAGMA synchronous=FULL")
             connection.execute("PRAGMA fullfsync=ON")  # On macOS, fsync leaves data in the drive's cache.
             if self._foreign_keys:
@@ -90,6 +106,8 @@ class SqliteConnection:
             self._make_tables(connection)
             if self._schema:
                 self._run_schema(connection)
+            if self._foreign_keys is None:
+                connection.execute("PRAGMA foreign_keys=ON")
             self._check_settings(connection)
         except sqlite3.DatabaseError as error:
             if primary_code(error) == sqlite3.SQLITE_NOTADB:
@@ -98,6 +116,14 @@ class SqliteConnection:
                     next_step=f"check path under [resources.{self._name}]; nothing was written to it",
                 ) from error
             raise self.unavailable(error, "cannot be prepared", outcome=Outcome.RETRY) from error
+
+    def check_fenced(self, connection: sqlite3.Connection) -> None:
+        """Raise :class:`ResourceUnavailable` if the file was never claimed, although the resource was."""
+        if not self.first_use.needs_fence:
+            return
+        has_table = connection.execute("SELECT 1 FROM sqlite_master WHERE name = 'fencepost_fence'").fetchall()
+        if not (has_table and connection.execute(_HAS_FENCE, (self._name,)).fetchall()):
+            raise self.first_use.refusal(f"{self._path} is a new or another database, without this resource's fence")
 
     def _make_tables(self, connection: sqlite3.Connection) -> None:
         connection.execute("BEGIN IMMEDIATE")
@@ -122,14 +148,8 @@ class SqliteConnection:
             self.shortfall = f"journal_mode is {mode}: a crash during a transaction can corrupt the file"
         else:
             self.shortfall = ""
-        if self.shortfall:
-            _log.warning("not durable", resource=self._name, reason=self.shortfall)
-        elif mode != "wal":
+        if mode != "wal" and not self.shortfall:
             _log.warning("not_in_wal_mode", resource=self._name, journal_mode=mode, reason="readers block commits")
-        if tables := [name for (name,) in connection.execute(_UNENFORCED_KEYS)]:
-            _log.warning(
-                "foreign_keys_not_enforced", resource=self._name, tables=tables, next_step="set foreign_keys = true"
-            )
 
     def _write_ahead(self, connection: sqlite3.Connection) -> None:
         """Switch to WAL, if the file system allows it: readers do not block commits, and a commit takes one sync."""

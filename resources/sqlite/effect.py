@@ -24,6 +24,8 @@ from .values import check_stored, fit, fit_column, is_long_number
 _STATEMENTS = ("INSERT", "REPLACE", "UPDATE", "DELETE", "SELECT", "WITH")
 _FIRST_WORD = re.compile(r"(?:\s|--[^\n]*(?:\n|$)|/\*.*?\*/)*([A-Za-z]+)", re.DOTALL)
 _WRITES = frozenset({sqlite3.SQLITE_INSERT, sqlite3.SQLITE_UPDATE, sqlite3.SQLITE_DELETE})
+_READ_KEYS = """SELECT ?1, "table", on_update GLOB '[CS]*' OR on_delete GLOB '[CS]*' FROM pragma_foreign_key_list(?1)"""
+"""For each foreign key of a table: the table, its parent, and whether the key has the action CASCADE or SET."""
 _WRITTEN = "fencepost_written"
 _END = re.compile(r";(?:\s|;|--[^\n'\"]*+)*\Z")
 _PARAMETERS = re.compile(r"""'[^']*'|"[^"]*"|`[^`]*`|\[[^]]*]|--[^\n]*|/\*.*?\*/|(:\w+(?:\.\w+)+)""", re.DOTALL)
@@ -51,8 +53,9 @@ class TableMissing(Exception):
 class Statement:
     """An effect's statement, checked on one connection."""
 
-    def __init__(self, resource: str, effect: str, sql: str, warned: set[tuple[str, str]] | None = None) -> None:
+    def __init__(self, resource: str, effect: str, sql: str, *, may_cascade: bool = True) -> None:
         self.resource = resource
+        self._may_cascade = may_cascade
         self.effect = effect
         self.source = sql.removeprefix("\ufeff")
         self.sql = _PARAMETERS.sub(lambda found: found[0].replace(".", _DOT) if found[1] else found[0], self.source)
@@ -63,7 +66,7 @@ class Statement:
         self._names: list[str] | None = None
         self._showing_rows = ""
         """The statement with a RETURNING clause that shows the written rows; empty if no such clause can be added."""
-        self._text = TextInNumbers(resource, effect, set() if warned is None else warned)
+        self._text = TextInNumbers("", {}, ())
         self.multi: MultiInsert | None = None
         """The multi-row form of this INSERT, or None if that form could give a different result."""
         self.tables: frozenset[str] = frozenset()
@@ -81,10 +84,9 @@ class Statement:
         return bool(self._showing_rows)
 
     def copy_on(self, connection: sqlite3.Connection, sql: str) -> Statement:
-        """This effect with ``sql``, for a copy of the database. It logs no warnings. Raises as :meth:`check` does."""
+        """This effect with ``sql``, for a copy of the database. Raises as :meth:`check` does."""
         copy = Statement(self.resource, self.effect, sql)
         copy.check(connection)
-        copy._text.watch(connection, "", ())
         return copy
 
     def check(self, connection: sqlite3.Connection) -> None:
@@ -121,13 +123,15 @@ class Statement:
             raise self._error(_explain(error)) from error
         finally:
             connection.set_authorizer(None)
+        (enforced,) = connection.execute("PRAGMA foreign_keys").fetchone()
+        keys = [key for table in authorizer.written if enforced for key in connection.execute(_READ_KEYS, (table,))]
+        self._check_cascades(keys, authorizer)
         self._names = list(names)
         self._fields = [name.replace(_DOT, ".") for name in names]
         self.tables, self.target = frozenset(authorizer.written), authorizer.target
-        # Do not merge inserts if foreign keys are on. They are checked at the end of a statement, so a later attempt's
+        # Do not merge inserts that have foreign keys. Those are checked at the end of a statement, so a later attempt's
         # row could satisfy an earlier attempt's key.
-        (foreign_keys,) = connection.execute("PRAGMA foreign_keys").fetchone()
-        self.multi = None if foreign_keys else plain_insert(self.sql, self._names)
+        self.multi = None if keys else plain_insert(self.sql, self._names)
         self._showing_rows = ""
         for joint in ("RETURNING", ",") if self.tables and first[1].upper() != "DELETE" else ():
             extended = f"{_END.sub('', self.sql)}\n{joint} NULL AS {_WRITTEN}, *"
@@ -135,7 +139,19 @@ class Statement:
                 connection.execute(f"EXPLAIN {extended}", names).close()
                 self._showing_rows = extended
                 break
-        self._text.watch(connection, authorizer.target if self._showing_rows else "", self._names)
+        table = self.target if self._showing_rows else ""
+        columns = connection.execute("SELECT name, type FROM pragma_table_info(?)", (table,)).fetchall()
+        self._text = TextInNumbers(self.sql, dict(zip(self._names, self._fields, strict=True)), columns)
+
+    def _check_cascades(self, keys: Sequence[tuple[str, str, bool]], found: _Authorizer) -> None:
+        """SQLite ignores foreign keys by default, so a statement's author may not expect it to change other rows."""
+        tables = set(map(str.lower, found.written))
+        for child, parent, acts in () if self._may_cascade else keys:
+            if acts and child in found.changed and parent.lower() in tables:
+                raise self._error(
+                    f"a foreign key may make it change or delete rows of {child}; "
+                    "set foreign_keys = true if that is meant, or else false"
+                )
 
     def _error(self, why: str) -> ConfigurationError:
         return unusable(self.resource, self.effect, "SQL is", why.replace(_DOT, "."), self.source.strip())
@@ -154,7 +170,9 @@ class Statement:
 
         Any thread may call this.
         """
-        return parameters_of(self._fields, attempt, fit)
+        values = parameters_of(self._fields, attempt, fit)
+        self._text.check_operands(values)
+        return values
 
     def bind_all(self, attempts: Sequence[Attempt]) -> list[tuple[Any, ...]]:
         """A row of parameters for each attempt. Raises :class:`NotBindable` if any must be executed on its own."""
@@ -182,8 +200,8 @@ class Statement:
             for name, value in parameters.items():
                 for row in rows if is_long_number(value) else ():
                     check_stored(name.replace(_DOT, "."), value, row[start:])
-            if rows:
-                self._text.inspect(parameters, written, rows[0][start:])
+            for row in rows:
+                self._text.check_row(parameters, written, row[start:])
             if not columns:
                 return _count(connection, cursor)
         keys = result_keys(columns)
@@ -218,6 +236,8 @@ class _Authorizer:
 
     def __init__(self) -> None:
         self.written: set[str] = set()
+        self.changed: set[str] = set()
+        """Those in which rows are updated or deleted."""
         self.target = ""
         """The table that the statement writes to directly. SQLite reports it before tables that triggers write to."""
 
@@ -229,6 +249,8 @@ class _Authorizer:
         if not table.lower().startswith(TABLE_PREFIX):
             if database == "main" and not table.lower().startswith("sqlite_"):
                 self.written.add(table)
+                if action != sqlite3.SQLITE_INSERT:
+                    self.changed.add(table)
                 self.target = self.target or table
             return sqlite3.SQLITE_OK
         # Guard triggers update their counters in the ledger tables.

@@ -1,52 +1,86 @@
-"""Warns when SQLite stores a string such as ``$12.5`` or ``12,5`` in a numeric column.
+"""Refuses a string such as ``nan``, ``$12.5`` or ``12,5`` where a SQLite statement needs a number.
 
-Outside a STRICT table, SQLite keeps a string that it cannot convert as text (Datatypes In SQLite, Type Affinity). SUM
-then reads ``$12.5`` as 0, and ``12,5`` as 12.
+In arithmetic, SQLite reads ``nan`` as 0 and ``12,5`` as 12. Outside a STRICT table, it also keeps such a string as text
+in a numeric column (Datatypes In SQLite, Type Affinity), where it compares as greater than every number.
 
-To detect this, the written row is read back, which is slow. A parameter normally goes to the same column every time, so
-a row is read back only the first time that each parameter holds a non-numeric string.
+Arithmetic is found in the SQL. To find the column, the written row is read back, which is slow. A parameter normally
+goes to the same column every time, so that ends once its string has been seen in a column for text.
 """
 
 from __future__ import annotations
 
+import math
 import re
-import sqlite3
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
-from ...base.logs import get_logger
+from ..common.sql.values import misfit
 from .values import is_text
 
-_log = get_logger(__name__)
-
-_NUMERIC = re.compile(r"(?<!PO)INT(?!ERVAL)|REAL|FLOA|DOUB|NUM|DEC|MONEY", re.IGNORECASE)
+_NUMERIC = re.compile(
+    r"\b((TINY|SMALL|MEDIUM|BIG|U)?INT(EGER|\d*)|REAL|FLOAT\d*|DOUBLE|NUM(ERIC|BER)?|DEC(IMAL)?|MONEY)\b", re.IGNORECASE
+)
 """Declared types that mean a number. Others, such as DATE and JSON, also have numeric affinity but should hold text."""
+_TOKENS = re.compile(r"""'[^']*'|"[^"]*"|`[^`]*`|\[[^]]*]|--[^\n]*|/\*.*?\*/|->>?|\|\||[:@$]?\w+|\S""", re.DOTALL)
+_ARITHMETIC = frozenset("+-*/%")
+_TIGHTER = frozenset({"||", "->", "->>"})
+_PASSING = frozenset({"nullif", "coalesce", "ifnull", "trim"})
+_OF_NUMBERS = frozenset({"abs", "round"})
+_ADVICE = "send a plain number such as 12.5, or null"
+
+
+def _operands(sql: str) -> dict[str, set[str]]:
+    """The parameters that the SQL computes with, each with the texts that a NULLIF removes before that."""
+    tokens = ["", "", *(each for each in _TOKENS.findall(sql) if not each.startswith(("--", "/*"))), "", "", ""]
+    closing, opened = {}, []
+    for at, token in enumerate(tokens):
+        if token == "(":
+            opened.append(at)
+        elif token == ")" and opened:
+            closing[opened.pop()] = at
+    found: dict[str, set[str]] = {}
+    for at, token in enumerate(tokens):
+        if not re.fullmatch(r"[:@$]\w+", token):
+            continue
+        first, last, removed = at, at, set()
+        # Step out of the parentheses and functions that pass the value on.
+        while tokens[first - 1] == "(" and first - 1 in closing:
+            function, end = tokens[first - 2].lower(), closing[first - 1]
+            if function not in _PASSING and (function.isidentifier() or end != last + 1):
+                break
+            if tokens[last + 1] not in (",", ")"):
+                break
+            if function == "nullif":
+                removed.add(tokens[last + 2].strip("'"))
+            first, last = first - 1 - (function in _PASSING), end
+        beside = {tokens[first - 1], tokens[last + 1]}
+        function = tokens[first - 2].lower() if tokens[first - 1] == "(" else ""
+        is_cast = function == "cast" and tokens[last + 1].lower() == "as" and _NUMERIC.search(tokens[last + 2])
+        if not beside & _TIGHTER and (beside & _ARITHMETIC or function in _OF_NUMBERS or is_cast):
+            found[token[1:]] = found.get(token[1:], removed) & removed
+    return found
 
 
 class TextInNumbers:
-    """Checks whether one statement stores text in numeric columns.
+    """The checks for one statement. They raise :class:`NotBindable`.
 
-    ``warned`` has the tables and columns that were already reported. All statements of a resource share it.
+    ``fields`` maps the name of each parameter to its spelling in messages. ``columns`` has the names and declared types
+    in the rows that the statement writes, and is empty if those cannot be read back.
     """
 
-    def __init__(self, resource: str, effect: str, warned: set[tuple[str, str]]) -> None:
-        self._resource = resource
-        self._effect = effect
-        self._warned = warned
-        self._table = ""
-        self._columns: set[str] = set()
-        self._untraced: set[str] = set()
-        """The parameters that have not yet been written with a non-numeric string, and so still need checking."""
+    def __init__(self, sql: str, fields: Mapping[str, str], columns: Iterable[tuple[str, str]]) -> None:
+        self._fields = fields
+        self._operands = {fields[name]: removed for name, removed in _operands(sql).items() if name in fields}
+        self._columns = {name for name, kind in columns if _NUMERIC.search(kind)}
+        self._untraced = set(fields) if self._columns else set()
+        """The parameters whose strings have not yet been seen in a column for text, and so still need checking."""
 
-    def watch(self, connection: sqlite3.Connection, table: str, parameters: Iterable[str]) -> None:
-        """Find the numeric columns of ``table``, to which the statement writes.
-
-        ``table`` is empty if the written rows cannot be read back.
-        """
-        declared = connection.execute("SELECT name, type FROM pragma_table_info(?)", (table,)).fetchall()
-        self._table = table
-        self._columns = {name for name, kind in declared if _NUMERIC.search(kind)}
-        self._untraced = set(parameters) if self._columns else set()
+    def check_operands(self, values: Mapping[str, Any]) -> None:
+        """``values`` are the parameters under their spelling in messages. Any thread may call this."""
+        for field, removed in self._operands.items():
+            value = values.get(field)
+            if type(value) is str and value not in removed and (is_text(value) or math.isinf(float(value))):
+                raise misfit(field, value, f"and the SQL computes with it; {_ADVICE}")
 
     def needs_rows(self, parameters: Mapping[str, Any]) -> bool:
         return any(is_text(parameters[name]) for name in self._untraced)
@@ -54,18 +88,15 @@ class TextInNumbers:
     def needs_rows_for_any(self, name: str, values: Iterable[Any]) -> bool:
         return name in self._untraced and str in set(map(type, values)) and any(map(is_text, values))
 
-    def inspect(self, parameters: Mapping[str, Any], columns: Sequence[str], row: Sequence[Any]) -> None:
-        """Warn if a row that the statement has written holds text in a numeric column."""
-        self._untraced = {name for name in self._untraced if not is_text(parameters[name])}
-        for column, cell in zip(columns, row, strict=True):
-            if type(cell) is str and column in self._columns and (self._table, column) not in self._warned:
-                self._warned.add((self._table, column))
-                _log.warning(
-                    "text_in_numeric_column",
-                    resource=self._resource,
-                    effect=self._effect,
-                    table=self._table,
-                    column=column,
-                    reason="SQLite stored a string that is not a number as text, so sums and comparisons are wrong",
-                    next_step="send plain numbers such as 12.5; in a STRICT table, such a command fails instead",
-                )
+    def check_row(self, parameters: Mapping[str, Any], columns: Sequence[str], row: Sequence[Any]) -> None:
+        """Refuse a written row that holds a parameter's text in a numeric column."""
+        cells = [(column, cell.strip().lower()) for column, cell in zip(columns, row, strict=True) if type(cell) is str]
+        texts = {name: value.strip().lower() for name, value in parameters.items() if is_text(value)}
+        for name, text in texts.items():
+            holders = [column for column, cell in cells if cell == text]
+            if numeric := [column for column in holders if column in self._columns]:
+                why = f"and the column {numeric[0]} is for numbers; {_ADVICE}"
+                raise misfit(self._fields[name], parameters[name], why)
+            # If two parameters have the same text, the row does not show which of them it holds.
+            if holders and [*texts.values()].count(text) == 1:
+                self._untraced.discard(name)

@@ -1,1 +1,1 @@
-"""The parts behind the methods of ``Node``: proposing, reading, following and waiting."""
+"""The parts behind the methods of a node in a program: submitting, waiting and their deadlines."""

@@ -21,7 +21,7 @@ class Deadlines:
         self._timer_at = math.inf
 
     def add(self, future: asyncio.Future[Any], deadline: float) -> int:
-        """Fail ``future`` with TimeoutError at this time of the loop. The caller must :meth:`remove` the result."""
+        """Fail ``future`` with TimeoutError at this loop time. Returns a key that must be passed to ``remove``."""
         if len(self._heap) > 2 * len(self._waiting) + ENDED_MAX:
             self._heap = sorted([each for each in self._heap if each[1] in self._waiting])
         key = self._last_key = self._last_key + 1
@@ -33,7 +33,7 @@ class Deadlines:
 
     def remove(self, key: int) -> None:
         del self._waiting[key]
-        if not self._waiting:  # A closed node must leave no timer behind.
+        if not self._waiting:  # Cancel the timer, so that a closed node leaves none behind.
             self._heap.clear()
             self._arm(math.inf)
 

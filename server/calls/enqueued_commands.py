@@ -51,7 +51,7 @@ class EnqueuedCommand:
 
 
 class Awaited(LoopObserver):
-    """``catch_up(timeout_s)`` makes a linearizable read."""
+    """Lets callers wait for enqueued commands to end. ``catch_up(timeout_s)`` makes a linearizable read."""
 
     def __init__(
         self,
@@ -84,7 +84,7 @@ class Awaited(LoopObserver):
         deadline = now() + (self._timeout_s if timeout_s is None else timeout_s)
         try:
             while (command := await self._rest(handle, deadline)) and command.state is not CommandState.SUCCEEDED:
-                await self._catch_up(max(deadline - now(), 0.001))  # This node may have missed a redrive.
+                await self._catch_up(max(deadline - now(), 0.001))  # A missed redrive could make the failure outdated.
                 if (command := self._find(handle)) is None or command.state in AT_REST:
                     break
         except (TimeoutError, FencepostError) as error:
@@ -115,7 +115,7 @@ class Awaited(LoopObserver):
                 del self._unfinished[handle.operation_id]
 
     def _find(self, handle: EnqueuedCommand) -> CommandRecord | None:
-        """If its id was taken, the command has become a dead letter under its default id."""
+        """Try the default id first: if the chosen id was taken, the command became a dead letter under the default."""
         (index, number), find = handle._position, self._outbox.commands.get
         return find(default_id(index, handle._time_ns, number)) or find(handle.operation_id)
 

@@ -12,12 +12,11 @@ from typing import TypeVar
 
 from ...api.local_connection import LocalConnection
 from ...api.proposals.codec import Codec
-from ...api.proposals.envelope import APPLIED, Status, as_resent, decode_result
+from ...api.proposals.envelope import APPLIED, as_resent, decode_result
 from ...api.proposals.results import IF_FORGOTTEN, error_for, undecodable
 from ...base.errors import (
     CommandInvalid,
     FencepostError,
-    FieldUnknown,
     OperationIdExpired,
     Outcome,
     OutcomeUnknown,
@@ -94,7 +93,7 @@ class Submissions:
         self._tasks.discard(task)
         if not task.cancelled() and (error := task.exception()) is not None:
             # Log the error, because the caller may have dropped the handle that would raise it.
-            _LOG.info("submission_failed", error=str(error))
+            _LOG.info("submission_failed", error=error)
 
     @on_owner_loop
     async def stored_payload(self, operation_id: str) -> bytes:
@@ -129,13 +128,13 @@ class Submissions:
         deadline, first, after_index = self._deadline(timeout_s), None, self._raft.commit_index
         if operation_id and deadline > self._id_window.noted_until:
             self._id_window.note_timeout(self._timeout_s if timeout_s is None else timeout_s)
-        if self._raft.role is Role.LEADER and self._ended is None:  # The usual case needs nothing of the retries.
+        if self._raft.role is Role.LEADER and self._ended is None:  # Try once without the costlier retry code.
             first = self._connection.propose(data)
             key = self._deadlines.add(first, deadline)
             try:
                 answer = await first
             except (TimeoutError, FencepostError):
-                pass  # ``_retry`` takes the error from the future.
+                pass  # ``_retry`` gets the same future, and handles its error.
             else:
                 if answer.status == AnswerStatus.DONE:
                     return applied_of(answer, results, self.awaited)
@@ -154,7 +153,7 @@ class Submissions:
         first: asyncio.Future[Answer] | None,
     ) -> Applied[R]:
         def entry(in_doubt: bool) -> bytes:
-            # An earlier try may have been applied, and its id forgotten since. The plain entry would then count as new.
+            # Mark a retry as resent, or it would be applied twice if an earlier try's id has been forgotten since.
             return as_resent(data, after_index) if in_doubt and self._levels.level >= RESENT_LEVEL else data
 
         tries = _Tries(
@@ -173,18 +172,7 @@ class Submissions:
     async def _forward(
         self, data: bytes, operation_id: str, wrapped: Callable[[bytes], bytes] | None, timeout_s: float
     ) -> Answer:
-        deadline = self._loop.time() + timeout_s
-        if wrapped is not None:
-            try:
-                answer = await self._client._propose(wrapped(data), operation_id, timeout_s)
-                # Before 0.3.0 a leader appended what it did not understand, and every node then ignored it.
-                if decode_result(answer.result).status != Status.INVALID:
-                    return answer
-            except FieldUnknown:
-                raise
-            except CommandInvalid:
-                pass  # The leader's release may not know the wrapped form. Nothing was applied, so send the plain one.
-        return await self._client._propose(data, operation_id, max(deadline - self._loop.time(), 0.001))
+        return await self._client._propose(data if wrapped is None else wrapped(data), operation_id, timeout_s)
 
     # -- one deadline over all tries ----------------------------------------------------------------
 
@@ -222,7 +210,7 @@ class Submissions:
             await asyncio.sleep(pause_s)
 
     def _with_cause(self, error: FencepostError) -> FencepostError:
-        """The client only knows that it was closed before it sent a request. Say why the node has closed it."""
+        """Add why the node stopped to a "not sent" error, because the client only knows that it was closed."""
         if (ended := self._ended) is None or (type(error), error.outcome) != (TransportError, Outcome.RETRY):
             return error
         return TransportError(f"not sent: {ended.message}", next_step=ended.next_step, outcome=Outcome.RETRY)
@@ -245,7 +233,7 @@ class Submissions:
 @dataclass(slots=True, kw_only=True)
 class _Tries:
     here: Callable[[bool], asyncio.Future[Answer]]
-    """The argument says whether an earlier try may have been executed."""
+    """Sends the request to this node. The argument says whether an earlier try may have been executed."""
     elsewhere: Callable[[bool, float], Awaitable[Answer]]
     """Sends the request to the leader on another node. The second argument is a timeout in seconds."""
     operation_id: str

@@ -61,7 +61,7 @@ class Watch(LoopObserver):
 
     async def _wait(self, event: asyncio.Event, within_s: float | None) -> None:
         if not self.ended:
-            event.clear()  # Waiters that were already woken stay woken.
+            event.clear()  # Clearing is safe, because waiters that were already woken stay woken.
             with suppress(TimeoutError):
                 async with asyncio.timeout(within_s):
                     await event.wait()

@@ -1,4 +1,4 @@
-"""A certificate authority (CA) for development: a directory of ``NAME.crt`` and ``NAME.key`` files.
+"""A cluster's own certificate authority (CA): a directory of ``NAME.crt`` and ``NAME.key`` files.
 
 ``ca.crt`` lists every trusted CA. The CA that matches ``ca.key`` signs the other certificates. Nodes and clients never
 import this module.
@@ -15,21 +15,15 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec, rsa
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+
 from ...base.errors import ConfigurationError, TlsFailed
 from ...base.principal import PEER, parse_serial
 from ...transport.address import format_address, is_loopback, is_wildcard
 from ...transport.tls.certificate import role_uri, roles_in
-
-try:
-    from cryptography import x509
-    from cryptography.hazmat.primitives import hashes, serialization
-    from cryptography.hazmat.primitives.asymmetric import ec, rsa
-    from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
-except ImportError as missing:
-    raise ConfigurationError(
-        "making and showing certificates needs the package cryptography",
-        next_step="pip install '/path/to/fencepost[tls]'",
-    ) from missing
 
 CERTIFICATE_DAYS = 365
 AUTHORITY_DAYS = 3650
@@ -155,7 +149,7 @@ def _read(path: Path) -> list[x509.Certificate]:
 
 
 def describe(path: Path) -> dict[str, Any]:
-    """The first certificate in a file."""
+    """Describe the first certificate in a file."""
     return describe_all(path)[0]
 
 

@@ -12,7 +12,6 @@ from pathlib import Path
 
 from ...base.errors import ConfigurationError, TlsFailed
 from ...base.fsync import fsync
-from ...base.levels import FIRST_LEVEL
 from ...base.principal import ADMIN_ROLES, PEER
 from ...base.settings import parse_address
 from ...base.token import FIRST_INCARNATION
@@ -65,14 +64,20 @@ def write_cluster(
         files[out / f"{node}.toml"] = own + (tls_table(node) if tls else "") + definitions
     files[out / "fencepost.toml"] = _client_file(cluster_id, addresses) + (_tls_keys(ADMIN) if tls else "")
     if tls:
-        from .certificates import Authority
-
-        authority = Authority.create(out / TLS_FOLDER)
-        files |= authority.files() | authority.issue(ADMIN, ADMIN_ROLES)
-        for node, peer in addresses.items():
-            files |= authority.issue(node, [PEER], [host_of(peer)])
+        files |= first_certificates(out / TLS_FOLDER, {node: host_of(peer) for node, peer in addresses.items()})
     write_new(out, files)
     return list(files)
+
+
+def first_certificates(folder: Path, hosts: Mapping[str, str]) -> dict[Path, str]:
+    """The files of a new authority, and of its certificates for an administrator and for each node at its host."""
+    from .certificates import Authority
+
+    authority = Authority.create(folder)
+    files = authority.files() | authority.issue(ADMIN, ADMIN_ROLES)
+    for node, host in hosts.items():
+        files |= authority.issue(node, [PEER], [host])
+    return files
 
 
 def client_address(peer: str, offset: int = CLIENT_PORT_OFFSET) -> str:
@@ -101,7 +106,7 @@ def tls_like(
     table = tls_table(node, **keys, min_version=example.min_version, allow_plain=example.allow_plain)
     hosts = list(dict.fromkeys(host_of(each) for each in addresses if not is_wildcard(each)))
     if paths["cert"].exists():
-        if not os.access(paths["key"], os.R_OK):  # The key is on the node's machine, so it cannot be checked here.
+        if not os.access(paths["key"], os.R_OK):  # The key is on the node's machine, so it must be checked there.
             return table, {}, [f"fencepost node check-config FILE    # on {node}, to check {paths['cert'].name}"]
         _check_reused(node, paths, hosts[-1])
         return table, {}, []
@@ -114,12 +119,12 @@ def tls_like(
 
 
 def _loopback_names(certificate: Path) -> list[str]:
-    """``localhost`` if a node's certificate has it. Health checks dial that name on every node, also on a new one."""
+    """``localhost`` if this certificate has it. Health checks dial that name, so a new node's needs it too."""
     try:
         from .certificates import describe
 
         return [host for host in describe(certificate)["hosts"] if host == "localhost"]
-    except (ConfigurationError, TlsFailed):  # The certificate is on its node's machine, or the extra `tls` is missing.
+    except TlsFailed:  # The certificate is on another machine, so its names are unknown.
         return []
 
 
@@ -146,7 +151,7 @@ def _tls_keys(name: str, **keys: object) -> str:
 
 
 def _toml(value: object) -> str:
-    """A text, number or boolean as TOML. JSON writes them alike, unless it escapes a character as a surrogate pair."""
+    """Encode a text, number or boolean as TOML. JSON gives the same, as long as it writes no surrogate pairs."""
     return json.dumps(value, ensure_ascii=False)
 
 
@@ -164,7 +169,7 @@ def node_tables(
     join: bool = False,
     bootstrap: bool = True,
     incarnation: int = 1,
-    initial_level: int = 1,
+    initial_level: int = 0,
     http: str = "",
     insecure: bool = False,
     shared: str = "",
@@ -181,11 +186,11 @@ def node_tables(
         waits += "bootstrap = false    # never found a cluster in an empty directory\n"
     if incarnation > FIRST_INCARNATION:
         waits += f"incarnation = {incarnation}    # raised by each restore or forced recovery\n"
-    if initial_level > FIRST_LEVEL:
+    if initial_level:
         waits += f"initial_level = {initial_level}\n"
     keys: dict[str, object] = {"id": node, "data_dir": node, "peer": peer, "client": client}
     keys |= {key: value for key, value in {"http": http, "insecure": insecure, "definitions": shared}.items() if value}
-    # Debian and Ubuntu map a machine's own name to loopback, where nodes on other machines could not reach this one.
+    # Debian and Ubuntu map a machine's own name to loopback, so the node must listen beyond it for remote peers.
     if is_machine_name(peer) and {host_of(at) for each, at in addresses.items() if each != node} != {host_of(peer)}:
         keys["listen_beyond_loopback"] = True
     own = "".join(f"{key} = {_toml(value)}\n" for key, value in {**keys, **(settings or {})}.items())

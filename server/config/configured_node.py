@@ -14,7 +14,7 @@ from .settings import NodeConfiguration
 
 
 class ConfiguredNode(WiredNode, ABC):
-    """A node that was built from a configuration. :class:`~.node.Server` implements it."""
+    """A node that was built from a configuration. ``Server`` implements it."""
 
     configuration: NodeConfiguration
     tls: NodeTls | None

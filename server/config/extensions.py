@@ -73,7 +73,7 @@ class Extensions:
     """By resource, a number that rises when the program changes its definition."""
     sources: Mapping[str, SourceSettings] = field(default_factory=dict)
     declared: Mapping[str, Declared] = field(default_factory=dict)
-    """By resource, which may be one of the program or one of the configuration."""
+    """What the program declares about effects, by resource. The resource may also be one of the configuration."""
     runtime: Callable[[asyncio.AbstractEventLoop, Last], EffectsRuntime] = own_thread
     """Creates the runtime that executes effects, given the node's loop."""
     described: Mapping[str, Any] = field(default_factory=dict)
@@ -81,7 +81,7 @@ class Extensions:
     lease_reads: bool = False
     """Whether the leader may serve reads under its lease, without a quorum round trip (``Options.lease_reads``)."""
     waits_for_threads: bool = False
-    """Whether the process cannot exit while a plain handler runs. Our own processes force their exit."""
+    """Whether the process cannot exit while a plain handler runs. If so, a planned stop waits for the handler."""
     reconfigured: Callable[[NodeConfiguration, NodeConfiguration], None] = lambda before, after: None
     """Is called after each reload."""
     platform: Platform = field(default_factory=Platform)

@@ -39,7 +39,7 @@ _PLACEHOLDERS = {
     "cluster": {"id": "none"},
     "node": {"id": NO_NODE, "data_dir": NO_NODE, "peer": "127.0.0.1:1", "client": "127.0.0.1:2"},
 }
-"""What a file of shared definitions lacks to be read as a node's."""
+"""These are added to a file of shared definitions, so that it can be checked like a node's file."""
 _SERVICE_LINK = re.compile(r"_(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT_\d+_(TCP|UDP|SCTP)(_\w+)?)$")
 
 
@@ -267,7 +267,7 @@ def _read_effects(
     if not tables and not registration.effects_optional:
         keys = ", ".join(f"{key} = …" for key, (_, each) in settings_of(section).items() if each.required)
         document.problem(path, f"no effect; add [{'.'.join(path)}.NAME]{keys and ' with '}{keys}")
-    # The effects of a plugin may have a key of their own that is named retry.
+    # If a plugin's effects have their own key named retry, that key is not read as a retry policy.
     also = ("on_end", "on_end_in_lane", *(() if "retry" in settings_of(section) else ("retry",)))
     effects, on_end, retry = {}, {}, {}
     for name in tables:

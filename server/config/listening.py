@@ -21,6 +21,8 @@ from ...transport.address import (
     is_wildcard,
     parse_address,
 )
+from ...transport.door import port_name
+from .doors import door_of
 from .settings import NodeConfiguration
 
 LOOKUP_S = 3.0
@@ -35,7 +37,7 @@ class Listening:
         self, configuration: NodeConfiguration, peers: Callable[[], Mapping[str, str]], resolver: Resolver | None
     ) -> None:
         node = self._node = configuration.node
-        self._requires_tls = configuration.tls.enabled and not configuration.tls.allow_plain
+        self._configuration = configuration
         self._peers = peers
         self._resolver = resolver or ThreadResolver()
         self._own = {parse_address(each) for each in (node.peer, node.client, node.http) if is_machine_name(each)}
@@ -53,9 +55,9 @@ class Listening:
         await self._locate_peers()
         if self._peers() and not self._elsewhere():  # All peers are on this machine, so loopback is enough.
             return found
-        if self._requires_tls:
+        if door_of(self._configuration, "peer").asks_everyone:
             return [(each, port) for each in _WILDCARDS]
-        # Without TLS, anybody who reaches the port controls the cluster. So listen only on the addresses that lead to
+        # Anybody who reaches an insecure port controls the cluster. So listen only on the addresses that lead to
         # the peers, and not on the machine's other networks.
         return [*found, *((each, port) for each in self._sources)]
 
@@ -74,13 +76,17 @@ class Listening:
             await self._locate_peers()
 
     async def rehearse(self) -> None:
-        """Call :meth:`judge` with the addresses that a start would bind. Names that do not resolve here are skipped."""
-        bound = {}
+        """Call :meth:`judge` with the addresses that a start would bind, and raise what their doors would.
+
+        A name that does not resolve here belongs to another machine, so it is not taken for loopback.
+        """
+        bound: dict[str, list[str]] = {}
         for key in ("peer", "client", "http"):
-            with suppress(OSError):
-                if address := getattr(self._node, key):
+            if address := getattr(self._node, key):
+                with suppress(OSError):
                     async with asyncio.timeout(2 * LOOKUP_S):
                         bound[key] = [host for host, _ in await self.resolve(*parse_address(address))]
+                door_of(self._configuration, key).check(port_name(key, address), bound.get(key, [host_of(address)]))
         await self.judge(bound)
 
     def problems(self) -> dict[str, str]:

@@ -91,7 +91,7 @@ class Reloader:
     def status(self) -> ConfigurationStatus:
         problems = [*self._findings.errors, *self._secret_errors.values()]
         running = self._node.configuration
-        # A shell empties the file if the command that should write it fails. No health is left that could show this.
+        # A failed command whose output is redirected leaves the file empty. No resource's health is left to show that.
         if running.node.definitions and not (running.resources or running.sources or self._extensions.resources):
             problems.append(f"{running.node.definitions} defines nothing, so nothing is relayed or executed")
         return ConfigurationStatus(problems, self._needs_restart, self._error)
@@ -137,7 +137,7 @@ class Reloader:
             except ConfigurationError as error:
                 refusal = self._refusal(error)
                 if not dry_run:
-                    # Without a file, nothing is left to correct, and no later reload could clear the error.
+                    # Keep no error for a node without a file, because no later reload could clear it.
                     self._error = "; ".join(refusal.tried) if self._node.configuration.source.name else self._error
                     _LOG.error("reload_refused", error=refusal.message, problems=list(refusal.tried))
                 raise refusal from error

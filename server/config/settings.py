@@ -1,7 +1,7 @@
 """A node's configuration, as frozen dataclasses.
 
-Each field declares its key, unit, default and help. :mod:`.config_file` loads them from flags, the environment and
-TOML. Durations are in nanoseconds and sizes in bytes.
+Each field declares its key, unit, default and help. :mod:`.file` loads them from flags, the environment and TOML.
+Durations are in nanoseconds and sizes in bytes.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from ...base.settings import ADDRESS, BOOL, DURATION, NAME, PATH, PAUSE, choice,
 from ...base.units import SECOND
 from ...outbox.dispatch.calls.timeouts import DRAIN_TIMEOUT_NS
 from ...outbox.service.command_log import Lines
+from ...outbox.state.codec import Retention
 from ...outbox.status import STALL_AFTER_NS
 from ...raft.core.level import SUPPORTED_LEVEL
 from ...resources.common.registration import ResourceSettings
@@ -47,7 +48,8 @@ class ClusterConfiguration:
     initial_level: int = setting(
         "initial_level",
         count(0, SUPPORTED_LEVEL),
-        "a new cluster's feature level, read at its first election; 0 for the highest that its nodes support",
+        "a new cluster's feature level, read at its first election, and never below that of the previous release; "
+        "0 for the highest that its nodes support",
         default=0,
     )
 
@@ -71,13 +73,18 @@ class NodeSection:
         "listen_beyond_loopback",
         BOOL,
         "if this machine maps the name in `peer`, `client` or `http` to loopback, listen for other machines too: on "
-        "every address with TLS, and otherwise on those from which it reaches its peers",
+        "every address with TLS, and with `insecure` on those from which it reaches its peers",
         default=False,
     )
     http_require_credential: bool = setting(
-        "http_require_credential", BOOL, "refuse anonymous callers of the HTTP API, on loopback too", default=False
+        "http_require_credential",
+        BOOL,
+        "every caller of the HTTP API needs a token, even the node's user",
+        default=False,
     )
-    insecure: bool = setting("insecure", BOOL, "accept plain connections beyond loopback as safe", default=False)
+    insecure: bool = setting(
+        "insecure", BOOL, "without TLS, give every right to whoever reaches a port, from any machine", default=False
+    )
     priority: int = setting(
         "priority", count(0, 1000), "a leader hands over to a fit voter with a higher priority", default=0
     )
@@ -107,7 +114,7 @@ class TlsSettings:
     key: Path | str = setting("key", PATH, "its unencrypted private key", default="")
     min_version: str = setting("min_version", choice("1.2", "1.3"), "oldest TLS version accepted", default="1.3")
     allow_plain: bool = setting(
-        "allow_plain", BOOL, "also trust plain connections, while a cluster moves to TLS", default=False
+        "allow_plain", BOOL, "also take plain connections, while a cluster moves to TLS", default=False
     )
 
     @property
@@ -228,12 +235,24 @@ class OutboxConfiguration:
         "maximum finished commands remembered once ten minutes old; 0 for no limit",
         default=RETENTION_COUNT,
     )
+    reuse_ids_after_ns: int | None = setting(
+        "reuse_ids_after",
+        PAUSE,
+        "how long after a command has finished its id may be used again, if the command is forgotten; by default never",
+        default=None,
+    )
     drain_timeout_ns: int = setting(
         "drain_timeout", DURATION, "how long a stopping node waits for running effects", default=DRAIN_TIMEOUT_NS
     )
     stall_after_ns: int = setting(
         "stall_after", DURATION, "due work that has not advanced for this long is not healthy", default=STALL_AFTER_NS
     )
+
+    @property
+    def retention(self) -> Retention:
+        """In the log, an age of 0 for reusing ids means never. So the setting "0s" becomes one nanosecond."""
+        reuse_after_ns = 0 if self.reuse_ids_after_ns is None else max(self.reuse_ids_after_ns, 1)
+        return Retention(self.retention_ns, self.retention_count, reuse_after_ns)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -1,4 +1,4 @@
-"""Loads the certificates that a node's configuration names, and reports the state of TLS."""
+"""Loads the certificates that a node's configuration names."""
 
 from __future__ import annotations
 
@@ -6,8 +6,7 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from ...api.status import Tls
-from ...transport.address import dialable, host_of, is_loopback
+from ...transport.address import dialable, host_of
 from .settings import NodeConfiguration
 
 if TYPE_CHECKING:
@@ -44,24 +43,3 @@ def client_hosts(configuration: NodeConfiguration, dialled: Iterable[str] = ()) 
     if address := dialable(node.client, node.advertise, node.peer):
         return {host_of(address)}
     return set(map(host_of, dialled))
-
-
-def exposure_warnings(addresses: Iterable[str]) -> list[str]:
-    if exposed := ", ".join(each for each in addresses if each and not is_loopback(each)):
-        remedy = "require TLS, or accept this with insecure = true in [node]"
-        return [f"plain connections beyond loopback ({exposed}) are neither encrypted nor verified; {remedy}"]
-    return []
-
-
-def plain_warnings(configuration: NodeConfiguration) -> list[str]:
-    node, tls = configuration.node, configuration.tls
-    if node.insecure or (tls.enabled and not tls.allow_plain):
-        return []
-    return exposure_warnings((node.peer, node.client, node.http))
-
-
-def tls_status(configuration: NodeConfiguration, tls: NodeTls | None) -> Tls:
-    """The field ``tls`` of a node's status."""
-    status = Tls(mode="off") if tls is None else tls.status()
-    status.warnings = [*status.warnings, *plain_warnings(configuration)]
-    return status

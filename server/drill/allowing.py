@@ -8,7 +8,6 @@ from functools import partial
 from ...api.drill import Allowed, AllowUse, Permitted
 from ...api.method import serves
 from ...base.errors import Busy, CommandInvalid, NotFound, NotLeader, OutcomeUnknown, WrongState
-from ...base.levels import STAMPS_LEVEL
 from ...base.logs import get_logger
 from ...base.replies import Reply
 from ...outbox.capabilities import capabilities
@@ -28,7 +27,7 @@ from .watching import watch
 _LOG = get_logger("fencepost")
 
 _SERVERS = "drill servers"
-"""The key under which the servers of the backup are kept, because the drill's own claims overwrite their records."""
+"""The key that saves the backup's servers, because the drill's own claims overwrite the records that name them."""
 
 _Seen = dict[Part, Sighting | BaseException]
 
@@ -50,7 +49,7 @@ class DrillCalls:
     @serves(AllowUse)
     def allow(self, request: AllowUse, reply: Reply[Allowed]) -> None:
         tenure, sources, parts = self._tenure(request), self._sources(), self._drill.parts()
-        # Every source is watched, because it shows who uses the database of a resource.
+        # Watch every source, even if unnamed, because it can show who uses the database of a named resource.
         watched = {part: each for part, each in parts.items() if part.name in request.names or part.subject == "source"}
         call, seen = PendingCall(sources.records.loop, reply, request.limit_s, _unfinished), _Seen()
 
@@ -79,7 +78,6 @@ class DrillCalls:
             raise CommandInvalid("no resource or source was named", next_step="fencepost status")
         if undefined := set(request.names) - {part.name for part in self._drill.parts()}:
             raise NotFound(f"the leader has no resource or source {min(undefined)!r}", next_step="fencepost status")
-        self._sources().records.levels.require("allowing a drill to use a resource or source", STAMPS_LEVEL)
         if self._watching:
             raise Busy("the leader is still checking the names of another call", next_step="retry")
         return tenure
@@ -119,14 +117,14 @@ class DrillCalls:
         return tuple(each.history for key, each in records.applied.items() if key.startswith(server_key("")))
 
     def _judged(self, part: Part, seen: _Seen, servers: tuple[str, ...]) -> Sighting:
-        """What all parts in this part's database have shown. Raises if it must not be allowed."""
+        """Combine the sightings of this part's database. Raises :class:`WrongState` if it must not be allowed."""
         if isinstance(own := seen[part], BaseException):
             remedy = getattr(own, "next_step", "") or "check its settings"
             raise WrongState(f"nothing was allowed, because {part} cannot be checked: {text_of(own)}", next_step=remedy)
         if not own.database:
             return own
         same = [each for each in seen.values() if isinstance(each, Sighting) and each.database == own.database]
-        # The drill itself makes progress in a database that it uses already.
+        # Skip the checks for a database that is allowed already, because the drill itself would show as its user.
         is_new = place_of(own) not in map(self._drill.permit, self._drill.parts())
         if is_new and (user := next((each.user for each in same if each.user), "")):
             why = f"a living cluster uses the database of {part}: {user}"

@@ -50,7 +50,7 @@ def place_of(seen: Sighting) -> str:
 
 
 class Drill(Permits):
-    """Its methods may be called on any thread."""
+    """Checks whether a drill may use a resource or a source. Its methods may be called on any thread."""
 
     def __init__(
         self,
@@ -67,7 +67,7 @@ class Drill(Permits):
 
     @property
     def is_on(self) -> bool:
-        """A node that joins learns this from its first peer."""
+        """Whether the cluster is a drill. This can change, because a node that joins learns it from its first peer."""
         return is_drill(self._directory.identity.origin)
 
     def parts(self) -> dict[Part, object]:
@@ -124,6 +124,7 @@ class Drill(Permits):
 
     async def admit(self, name: str, resource: Resource) -> None:
         if self.is_on and name != MACHINE:
+            capabilities(resource)._mark_as_drill()
             await self.check(Part("resource", name), resource, lambda: capabilities(resource)._sight(watch=False))
 
     def withholds(self, name: str) -> bool:
@@ -135,7 +136,7 @@ class Drill(Permits):
     # -- health -------------------------------------------------------------------------------------
 
     def amend(self, found: list[Finding]) -> list[Finding]:
-        """Say that this is a drill. What waits for an operator has no other fault that is worth reporting."""
+        """Add the drill's findings, and drop others about the parts that await a permit, except disagreements."""
         if not self.is_on:
             return found
         waiting, cluster = self.waiting(), self._directory.cluster_id

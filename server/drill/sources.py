@@ -13,7 +13,7 @@ from .permits import Drill, Part
 
 
 class GuardedConnect:
-    """Stands for ``Source.connect``. A cluster that is no drill gets the table itself."""
+    """Replaces ``Source.connect``. In a drill, its tables check their permit; otherwise they are returned as is."""
 
     def __init__(self, drill: Drill, name: str, connect: Callable[[], Table]) -> None:
         self.drill = drill

@@ -11,10 +11,10 @@ from ...outbox.sighting import READS, Sighting
 from .permits import Part
 
 WATCH_S = 3.0
-"""How long a database is watched. PostgreSQL updates its statistics every second, and an election may intervene."""
+"""How long a database is watched. This covers an election, and PostgreSQL's delay in updating its statistics."""
 PAUSE_S = 0.25
 APART_S = 0.75
-"""If the count of reads rises twice within this time, both rises may come from reads at the same moment."""
+"""Two rises of the read count within this time count as one, because they may come from simultaneous reads."""
 POLL_MAX_S = 20.0
 """The watch is extended by the source's ``poll`` interval, but by no more than this."""
 

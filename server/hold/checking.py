@@ -14,6 +14,7 @@ from ...outbox.dispatch.calls.batch import text_of
 from ...outbox.dispatch.calls.timeouts import bounded
 from ...outbox.sighting import READS, Sighting
 from ...sources.agreement.comparison import rows_taken_since
+from ...sources.agreement.events import source_key
 from ...sources.agreement.messages import Messages
 from ...sources.coordinator import Source
 from ...sources.ownership import check_claim
@@ -28,6 +29,7 @@ class Checked(NamedTuple):
     is_unknown: bool = False
     """Whether the only obstacle is that the source cannot be checked. The operator may overrule that."""
     is_readable: bool = True
+    database: str = ""
 
 
 async def check_source(name: str, source: Source, messages: Messages) -> Checked:
@@ -37,26 +39,31 @@ async def check_source(name: str, source: Source, messages: Messages) -> Checked
             async with bounded(longest_watch_s(table.poll_s), f"source {name!r}"):
                 seen = await _watch(name, table)
                 state = await table.look()  # This comes last, or the watch would count it as another cluster's read.
+                check.keep_rows &= state.can_keep
+                since = messages.log.record(source_key(name)).issued
+                kept = await table.count_kept(since) if check.keep_rows else 0
     except Exception as error:  # After any failure, the operator is told how to release without this check.
         remedy = getattr(error, "next_step", "") or "check its settings"
         return _unchecked(check, text_of(error), remedy)._replace(is_readable=False)
     finally:
         await table.close()
-    if state.stamp and state.stamp.history:
+    if state.stamp.history:
         taken = rows_taken_since(messages.log, name, state.stamp)
         check.gone_further, check.rows_taken = taken is not None, taken or 0
+        # A restore cannot rely on the kept rows if some were pruned, or were taken before any were kept.
+        check.keep_rows &= kept >= check.rows_taken
     check.in_use = bool(seen.user) if seen.shows_users else None
     if check.in_use:
         check.obstacle = f"another cluster is at work on source {name!r}: {seen.user}"
         check.remedy = "stop that cluster if this one is to replace it; otherwise stop this one"
     elif not _is_claim_in_the_way(check, state, messages) and check.in_use is None:
         why = f"it is used by {seen.user}" if seen.user else "only Linux shows who uses a SQLite file"
-        return _unchecked(check, why, "")
-    return Checked(check)
+        return _unchecked(check, why, "")._replace(database=seen.database)
+    return Checked(check, database=seen.database)
 
 
 async def _watch(name: str, table: Table) -> Sighting:
-    """Watch the source for ``seconds``. The result has a ``user`` only if another cluster is, or may be, using it."""
+    """Watch the source for a while. The result has a ``user`` only if another cluster is, or may be, using it."""
     # This call also keeps a drill from mistaking this connection for that of a live cluster.
     seen = await table.sight(watch=False)
 

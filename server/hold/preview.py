@@ -22,7 +22,7 @@ from ...outbox.state.on_end import MACHINE
 from ...outbox.state.record import AT_REST, TERMINAL
 from ...outbox.state.uncertainty import incarnation_start
 from ...sources.agreement.store import CounterpartStore
-from ...sources.ending_rows import Ending
+from ...sources.ending_rows import KeptEnding
 from ...sources.table import BATCH_ROWS, run_on
 from .reading import SourceReader
 
@@ -49,7 +49,7 @@ class Preview:
 
     async def complete(self, reply: Released, readers: Mapping[str, SourceReader], limit: int) -> None:
         """Add the list to the reply."""
-        node_loop, endings = self._records.loop.event_loop, dict[str, Ending]()
+        node_loop, endings = self._records.loop.event_loop, dict[str, KeptEnding]()
         await run_on(node_loop, self._add_log)
         for name, reader in readers.items():
             await reader.begin()
@@ -100,7 +100,7 @@ class Preview:
                 self._candidates.setdefault(each.command.id, each)
 
 
-def _has_ended(candidate: _Candidate, ending: Ending | None) -> bool:
+def _has_ended(candidate: _Candidate, ending: KeptEnding | None) -> bool:
     """Whether a source's kept ending shows that the command will not run.
 
     A command for the state machine always runs again, because the machine was restored together with the log.

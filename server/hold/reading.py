@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from ...base.errors import CommandInvalid
 from ...outbox.state.codec import Command
-from ...sources.ending_rows import Ending, decode
+from ...sources.ending_rows import KeptEnding, decode
 from ...sources.kept import endings_after
 from ...sources.rows import command_of
 from ...sources.table import CANCELLED, FIRST_ID, Row, SourceState, Table
@@ -24,7 +24,7 @@ class Coming(NamedTuple):
 
 
 class SourceReader:
-    """``since`` is the serial of the last stamp that the log has issued. Call :meth:`begin` first."""
+    """Reads one source. ``since`` is the serial of the last stamp that the log issued. Call :meth:`begin` first."""
 
     def __init__(self, table: Table, since: int, *, keeps: bool) -> None:
         self._table = table
@@ -63,7 +63,7 @@ class SourceReader:
         async with aclosing(self.rows(operation_id)) as rows:
             return await anext(rows, None)
 
-    async def add_endings(self, wanted: Collection[str], latest: dict[str, Ending]) -> None:
+    async def add_endings(self, wanted: Collection[str], latest: dict[str, KeptEnding]) -> None:
         """Put the latest ending of each of these ids into ``latest``, unless that has a later one."""
         after = endings_after(self._since)
         while self._keeps and (page := await self._table.endings(after)):

@@ -15,7 +15,6 @@ from ...api.commands import CancelCommand
 from ...api.sources import FindRows, WaitingRow, WaitingRows
 from ...base.errors import Busy, NotLeader
 from ...base.holds import HELD, RELEASE
-from ...base.levels import RECEIPTS_LEVEL
 from ...base.replies import Reply
 from ...outbox.dispatch.calls.batch import text_of
 from ...outbox.dispatch.proposing import propose
@@ -84,8 +83,6 @@ class HeldRows:
             raise NotLeader("the leader has changed or the cluster was released: nothing was done", next_step="retry")
         if coming is None:
             raise Busy("the row has just changed, or its source has failed", next_step="retry")
-        tenure.check_may_end(coming.command.resource)
-        records.levels.require("cancelling a row during a hold", RECEIPTS_LEVEL)
         command = Command(*coming.command[:5], _not_before_ns(coming, records.effects.now_ns()))
         # The receipt tells the relay that the command came from this row, so the row is not refused as written after
         # the cancellation. The receipt names no table or stamp, because a row that was never taken cannot be lost.

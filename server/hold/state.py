@@ -67,8 +67,7 @@ class Hold(Permits, LoopObserver):
         """During a hold, add one finding with the remedy, and replace the findings that the hold itself causes."""
         if not self.hold:
             return self._drill.amend(found)
-        remedy = how_to_release(self._cluster.level)
-        own = Finding("cluster", self._directory.cluster_id, Severity.FAILING, "held", _EXPLAINED, remedy)
+        own = Finding("cluster", self._directory.cluster_id, Severity.FAILING, "held", _EXPLAINED, how_to_release())
         parts = [Finding(*part, Severity.FAILING, "held", HELD) for part in self._drill.parts()]
         return [own, *parts, *filter(_is_independent, found)]
 

@@ -16,6 +16,7 @@ from ...transport.http.messages import CONNECTION, HttpAnswer, json_answer
 from ...transport.http.port import HttpPort
 from ...transport.http.probes import Probes
 from ..config.configured_node import ConfiguredNode
+from ..config.doors import door_of
 from . import cluster, commands, losses, openapi, page, resources, scopes
 from .backend import REQUESTS_MAX, Backend
 from .callers import Callers
@@ -104,7 +105,7 @@ class NodeApp:
         # The app is mounted in a host application, which may be public, so authenticate the caller.
         if CONNECTION not in scope:
             self._callers.session(scope, headers)
-        # Its last metrics would show a stopped node as healthy. Among the checks of readiness, one has the cause.
+        # A stopped node refuses, since its last metrics would look healthy. Only /readyz answers, to show the cause.
         if path != "/readyz":
             self._node.require_running()
         if path == "/metrics":
@@ -167,7 +168,10 @@ class NodePort(HttpPort):
     def __init__(self, node: ConfiguredNode, resolver: Resolver | None = None) -> None:
         self._app = NodeApp(node)
         listen = node.configuration.node.http
-        super().__init__(listen, self._app, body_bytes_max=BODY_BYTES_MAX, public=True, resolver=resolver, tls=node.tls)
+        door = door_of(node.configuration, "http")
+        super().__init__(
+            listen, self._app, body_bytes_max=BODY_BYTES_MAX, public=True, resolver=resolver, tls=node.tls, door=door
+        )
 
     async def close(self) -> None:
         await super().close()

@@ -140,7 +140,7 @@ class _Frame:
         self._end_if_done()
 
     def _answered(self, number: int, answer: asyncio.Future[Answer]) -> None:
-        if answer.exception() is None:  # Otherwise this frame has closed the connection, because nobody waits.
+        if answer.exception() is None:  # An exception means that this frame closed the connection, so nobody waits.
             self._deliver(number, answer.result())
 
     def abandon(self, number: int, why: str = "the client has disconnected") -> None:
@@ -176,10 +176,10 @@ class Session:
     certificate: Certificate | None
 
     async def submit(self, command: Command, wait: Wait, timeout_s: float, turn: asyncio.Lock | None = None) -> Answer:
-        """Raises what :meth:`Client.submit` raises.
+        """Submit a command, here or through the leader. Raises what :meth:`Client.submit` raises.
 
-        Commands of one lane that are submitted together share a ``turn``. This node may turn a later one away at once,
-        and lose an earlier one afterwards. Taking turns hands them to the client in order, which it then keeps.
+        Commands of one lane that are submitted together share a ``turn``, so that they are forwarded in order. A later
+        one that this node turns away at once could otherwise overtake an earlier one that it loses afterwards.
         """
         first: asyncio.Future[Answer | str] = asyncio.Future()
         deadline, abandon = self.start(command, wait, timeout_s, partial(_set_unless_cancelled, first))

@@ -15,6 +15,7 @@ from starlette.responses import StreamingResponse
 
 from ...api.cluster import Events, GetEvents, TransferLeader
 from ...api.findings import findings_of, findings_of_all
+from ...api.hold import PreviewRelease
 from ...api.machine import GetMachine, MachineStatus
 from ...api.method import to_wire
 from ...api.reload import Reloaded, ReloadNode
@@ -151,6 +152,7 @@ _RESUME = {"Last-Event-ID": "Resume after this event, on any node."}
 ROUTES = (
     Route("GET", "/v1/cluster", get_cluster, Cluster),
     Route.of("POST", "/v1/cluster/transfer", TransferLeader, body=Transfer),
+    Route.of("GET", "/v1/cluster/hold", PreviewRelease),
     Route("GET", "/v1/machine", get_machine, MachineStatus),
     Route("POST", "/v1/node/reload", reload_node, Reloaded, body=Reload),
     Route("GET", "/v1/events", get_events, Events, headers=_RESUME, streams=True),

@@ -227,7 +227,7 @@ def command_of(
 
 def _time_ns(moment: datetime | None) -> int:
     time_ns = moment_ns(moment, 0)
-    if moment is not None and not 1 < time_ns < codec.TIME_NS_MAX:  # Times up to the epoch give 1.
+    if moment is not None and not 1 < time_ns < codec.TIME_NS_MAX:  # Any time up to the epoch converts to 1.
         raise CommandInvalid(f"{moment.isoformat()} is not after 1970, or too far in the future")
     return time_ns
 
@@ -265,7 +265,7 @@ async def _batch(call: ApiRequest, data: bytes, key: str | None, timeout_s: floa
                 if line.strip():
                     found[number] = command_in(line, f"{key}-{number}" if key else None)
             except CommandInvalid as error:
-                # Keeping the error would make a cycle through its traceback. Collecting many of those delays Raft.
+                # Encode the error now. Keeping it would form a cycle, and collecting many of those delays Raft.
                 found[number] = _failed_line(number, error)
         return found
 
@@ -308,7 +308,7 @@ async def list_commands(call: ApiRequest) -> Any:
     request = api.ListCommands.parse(await call.parameters() | named)
     page = await call.session.ask(request)
     cursor = str(page.next_after) if page.next_after else None
-    return CommandList([row for row in page.commands if request.matches(row)], cursor, read=page.read)
+    return CommandList(page.commands, cursor, read=page.read)
 
 
 def _query_time_ns(text: str | None) -> int:
@@ -327,7 +327,7 @@ async def get_command(call: ApiRequest) -> Any:
     """
     command = await (_get_when_done(call) if call.query.wait else call.ask(api.GetCommand))
     if command.state not in AT_REST and call.query.consistency != "stale":
-        # Only the leader knows why a command waits, and when it is tried next.
+        # Ask the leader, because only it knows why a command waits and when it is tried next.
         command = await call.session.prefer_leader(api.GetCommand(command.id), command)
     return replace(command, payload=stored_value(command.payload.encode()))
 

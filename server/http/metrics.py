@@ -67,7 +67,7 @@ def scrape(node: WiredNode) -> tuple[bytes, str]:
 
 
 def _findings(out: _Scrape, node: WiredNode) -> None:
-    # A series that is 0 lets a dashboard tell "no finding" from "no data". These are the causes that alerts name.
+    # Export a 0 for the causes that alerts name, so that a dashboard can tell "no finding" from "no data".
     counts = Counter[tuple[str, str, str, str]]()
     for session in node.effects.sessions():
         for cause, severity in (("stalled", "degraded"), ("disagreement", "degraded"), ("lost-effects", "attention")):
@@ -227,7 +227,7 @@ def _scopes(out: _Scrape, node: WiredNode) -> None:
 
 
 def _commands(out: _Scrape, node: WiredNode) -> None:
-    machine, service, retention = node.machine, node.service, node.machine.retention
+    machine, service, retention = node.machine, node.submissions, node.machine.retention
 
     def label(resource: str) -> str:
         return resource if node.effects.has_resource(resource) else ELSEWHERE
@@ -300,7 +300,7 @@ def _resources(out: _Scrape, node: WiredNode) -> None:
     used = out.gauge("resource_backlog_ratio", "The highest share of a limit on unfinished commands that is in use.")
     size = out.gauge("resource_backlog_bytes", "Payload bytes of the unfinished commands.")
     full = out.counter("submissions_over_limit", "Submissions refused as BUSY because their resource was at a limit.")
-    full.add(node.service.admission.refused[UNDEFINED], resource=ELSEWHERE)
+    full.add(node.submissions.admission.refused[UNDEFINED], resource=ELSEWHERE)
     statuses = node.effects.status()
     _health(out, "resource", statuses)
     _scheduled(out, "resource", "commands", statuses)
@@ -309,7 +309,7 @@ def _resources(out: _Scrape, node: WiredNode) -> None:
         if backlog := status.backlog:
             used.add(backlog.used, resource=name)
             size.add(backlog.payload_bytes + backlog.scheduled_bytes, resource=name)
-        full.add(node.service.admission.refused[name], resource=name)
+        full.add(node.submissions.admission.refused[name], resource=name)
         for state in ActivationState:
             activation.add(status.activation == state.value, resource=name, state=state.value)
         guarantee.add(1, resource=name, kind=status.kind, guarantee=status.guarantee)

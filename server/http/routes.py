@@ -122,8 +122,6 @@ class Route:
 
 @dataclass(slots=True)
 class ApiRequest:
-    """One authenticated request."""
-
     backend: Backend
     session: Session
     route: Route
@@ -159,7 +157,7 @@ def path_prefix(scope: Scope, headers: dict[bytes, bytes]) -> str:
     # Each proxy of a chain appends its prefix. Only a plain path is used, so the header cannot name another host.
     forwarded = b"".join(each.strip().rstrip(b"/") for each in headers.get(b"x-forwarded-prefix", b"").split(b","))
     prefix = forwarded.decode() if _PREFIX.fullmatch(forwarded) else ""
-    # The server of a host application may have put the proxy's prefix into root_path already.
+    # Do not add the prefix twice: a host application's server may have put it into root_path already.
     return mounted if f"{mounted}/".startswith(f"{prefix}/") else prefix + mounted
 
 

@@ -24,4 +24,4 @@ class ProbeView:
         )
 
     def checks(self) -> dict[str, Check]:
-        return self._node.readiness(self._node.effects.status())
+        return self._node.readiness(self._node.effects.activations())

@@ -21,8 +21,8 @@ from ...raft.core.events import Role, RoleChange
 from ...raft.core.progress import ProgressState
 from ...raft.node.loop import RaftLoop
 from ...raft.node.observers import LoopObserver
+from ...transport.peers.interface import PeerNetwork
 from ..node_watch import LOOK_NS
-from ..ports import PeerNetwork
 from .choice import Candidate, favourite, obstacle, setbacks_after, successor
 from .targets import Targets
 
@@ -64,8 +64,8 @@ class PriorityWatch(LoopObserver):
         self._leader, self._leader_since = "", 0
         self._fit_since: dict[str, int] = {}
         self._awaited_index = self._committed = 0
-        """The commit index at the previous check and at the latest check. A voter has caught up if it has the
-        former."""
+        """The commit index at the previous check, which a voter needs to count as caught up, and at the latest check.
+        """
         self._requested_term = self._requested_until = 0
         self._handing_over = False
 

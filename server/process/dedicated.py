@@ -64,7 +64,7 @@ async def run_node(
                 return 0
             raise
         handle_signal(signal.SIGHUP, node.reloader.request)
-        if hung_up.is_set():  # The file may have changed since it was read.
+        if hung_up.is_set():  # A SIGHUP came during the start, so the file may have changed since it was read.
             node.reloader.request()
         systemd.ready()
         tasks: list[asyncio.Future[Any]] = [loop.create_task(stop.wait())]
@@ -82,7 +82,7 @@ async def run_node(
 
 
 def _provide_descriptors(configuration: NodeConfiguration) -> None:
-    # A connection for each concurrent call, and a few files or connections for the resource itself.
+    # Each resource needs a connection for each concurrent call, and a few files or connections for itself.
     for_resources = sum(8 + getattr(each, "concurrency", 0) for each in configuration.resources.values())
     provide_descriptors(connections=configuration.limits.client_connections, for_resources=for_resources)
 

@@ -93,6 +93,9 @@ class _Libraries(logging.Handler):
         log = get_logger(record.name)
         write = log.error if record.levelno >= logging.ERROR else log.warning
         try:
-            write(record.getMessage(), logger=record.name, exc_info=record.exc_info)
+            message = record.getMessage()
+            if record.name == "asyncio":  # Cut the message, because its rest shows arguments, results and exceptions.
+                message = message.partition("\n")[0].partition("(")[0]
+            write(message, logger=record.name, exc_info=record.exc_info)
         except Exception:  # The log record's arguments do not match its format string.
             self.handleError(record)

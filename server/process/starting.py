@@ -25,7 +25,7 @@ T = TypeVar("T")
 
 RETRY_S = 0.1
 START_WAIT_S = 10.0
-"""Well below the 30 seconds after which gunicorn kills a process, which may be one that expects the start to fail."""
+"""The default wait. It is well below gunicorn's 30 seconds, so that a failing start is not killed first."""
 
 _LOG = get_logger("fencepost")
 
@@ -50,7 +50,7 @@ class Patience:
         ``secrets_of`` are the settings whose secret files the step reads. These are awaited before the step, because
         a node reads them only after it has loaded its log.
         """
-        with suppress(_SecretMissing):  # The step reports a missing secret in its own words.
+        with suppress(_SecretMissing):  # Go on without the secret, because the step reports that in its own words.
             await self._repeat(lambda: _check_secrets(secrets_of))
         try:
             return await self._repeat(step)
@@ -97,6 +97,6 @@ def _is_unavailable(error: FencepostError) -> bool:
 
 
 def _may_pass(error: FencepostError) -> bool:
-    # A certificate and its key may be unusable only because they are being replaced, one after the other.
+    # Every TLS error is retried, because a certificate and its key do not match while they are being replaced.
     locked = isinstance(error.__cause__, BlockingIOError)
     return locked or isinstance(error, TlsFailed | DirectoryEmpty | _SecretMissing) or _is_unavailable(error)

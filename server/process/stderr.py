@@ -44,7 +44,7 @@ class BackgroundWriter(io.RawIOBase):
 
     def write(self, data: Any) -> int:
         chunk = bytes(data)
-        if os.getpid() != self._pid:  # This is a forked child process, which has no writer thread.
+        if os.getpid() != self._pid:  # A forked child has no writer thread, so it writes directly.
             self._send(chunk)
             return len(chunk)
         with self._changed:
@@ -88,7 +88,7 @@ class BackgroundWriter(io.RawIOBase):
         while data:
             try:
                 data = data[os.write(self._descriptor, data) :]
-            except BlockingIOError:  # The parent process has made the pipe non-blocking.
+            except BlockingIOError:  # The parent process has made the pipe non-blocking, so wait for room.
                 select.select((), (self._descriptor,), ())
             except OSError:
                 break

@@ -251,7 +251,7 @@ class FencedProxy:
         )
 
     def _stored(self, reply: Reply) -> StoredResponse:
-        all_headers = reply.headers.lines  # Joining repeated headers would corrupt Set-Cookie.
+        all_headers = reply.headers.lines  # Keep repeated headers apart, because joining them would corrupt Set-Cookie.
         named = {each.strip().lower() for each in reply.headers.get("Connection", "").split(",")}
         dropped = _DROPPED_FROM_ANSWERS | named
         headers = [(name, value) for name, value in all_headers if name.lower() not in dropped]

@@ -6,6 +6,7 @@ import asyncio
 import signal
 import time
 from collections.abc import Mapping
+from contextlib import suppress
 from functools import partial
 
 from ...base.forks import handle_signal
@@ -13,15 +14,26 @@ from ...base.logs import get_logger
 from ...resources.common.http.client import HttpClient
 from ...resources.common.http.secrets import origin
 from ...resources.common.secret_files import POLL_S, SecretFile, file_contents
+from ...transport.address import ThreadResolver, host_of, parse_address
 from ...transport.descriptors import provide_descriptors
+from ...transport.door import port_name
 from ...transport.http.messages import buffered
 from ...transport.http.port import CONNECTIONS_MAX, HttpPort
 from ..process.starting import Patience
+from .callers import guarded
 from .forwarding import FencedProxy
 from .settings import ProxySettings
 from .store import ProxyStore
 
 _LOG = get_logger("fencepost.proxy")
+
+
+async def rehearse(settings: ProxySettings) -> None:
+    """Raise what the proxy's door would at a start. A name that does not resolve here is not taken for loopback."""
+    hosts = [host_of(settings.listen)]
+    with suppress(OSError):
+        hosts = [host for host, _ in await ThreadResolver().resolve(*parse_address(settings.listen))]
+    settings.door.check(port_name("http", settings.listen), hosts)
 
 
 async def run_proxy(settings: ProxySettings, environment: Mapping[str, str], patience: Patience) -> int:
@@ -54,7 +66,8 @@ async def run_proxy(settings: ProxySettings, environment: Mapping[str, str], pat
     if isinstance(file := settings.authorization_env, SecretFile):
         (proxy.authorization,) = file_contents(file)
         following = loop.create_task(_follow_secret(proxy, file))
-    server = HttpPort(settings.listen, buffered(proxy), body_bytes_max=settings.body_bytes_max)
+    app = guarded(buffered(proxy), settings, settings.secrets(environment))
+    server = HttpPort(settings.listen, app, body_bytes_max=settings.body_bytes_max, door=settings.door)
     try:
         await client.open()
         await patience.retry(server.start)
@@ -68,12 +81,6 @@ async def run_proxy(settings: ProxySettings, environment: Mapping[str, str], pat
             mode=store.mode.value,
             left_in_doubt=store.left_in_doubt,
         )
-        if server.exposed:
-            _LOG.warning(
-                "proxy_exposed",
-                reason="unauthenticated and listening beyond loopback: any caller can take over the fence",
-                listen=server.address,
-            )
         await stop.wait()
         await proxy.drain((settings.connect_timeout_ns + settings.answer_timeout_ns) / 1e9)
         return 0

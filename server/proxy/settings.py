@@ -29,6 +29,8 @@ from ...resources.common.http.client import uses_tls
 from ...resources.common.secret_files import SecretFile, read_secret
 from ...resources.common.shared_settings import VARIABLE
 from ...resources.common.tls import ClientTls, TlsFiles
+from ...transport.door import Door
+from ..process.accepted_secrets import MAKE_A_SECRET, AcceptedSecrets
 
 _CLUSTER = Kind("name", lambda value, _: value if re.fullmatch("etcd:[0-9]+", str(value)) else parse_name(value))
 
@@ -66,6 +68,15 @@ class ProxySettings(TlsFiles):
         "the environment variable with the Authorization header for the API, if callers should not have it",
         default="",
     )
+    secret_env: str = setting(
+        "secret_env",
+        VARIABLE,
+        "the environment variable with the secret that callers must send; several during a rotation",
+        default="",
+    )
+    insecure: bool = setting(
+        "insecure", BOOL, "without a secret, serve whoever reaches the port, from any machine", default=False
+    )
     connect_timeout_ns: int = setting("connect_timeout", DURATION, "how long connecting may take", default=3 * SECOND)
     answer_timeout_ns: int = setting("answer_timeout", DURATION, "how long one answer may take", default=30 * SECOND)
     body_bytes_max: int = setting("body_max", size(1 << 10, 64 << 20), "the largest body of a request", default=1 << 20)
@@ -79,6 +90,18 @@ class ProxySettings(TlsFiles):
     @property
     def mode(self) -> FenceMode:
         return FenceMode(self.mode_name)
+
+    @property
+    def door(self) -> Door:
+        remedy = f"set secret_env or secret_file in [proxy], and in each resource that uses it; {MAKE_A_SECRET}"
+        return Door(asks_everyone=bool(self.secret_env), insecure=self.insecure, remedy=remedy)
+
+    def secrets(self, environment: Mapping[str, str]) -> AcceptedSecrets:
+        """The secrets that callers may send. Raises ValueError."""
+        place = self.secret_env
+        return AcceptedSecrets(
+            "proxy", place if isinstance(place, SecretFile) else place and read_secret(environment, place)
+        )
 
     @property
     def tls(self) -> ClientTls:
@@ -106,6 +129,13 @@ def load_proxy(path: Path, environment: Mapping[str, str], *, with_secret: bool 
             document.problem(["proxy", "authorization_file"], str(error))
     elif settings is not None and settings.authorization_env and settings.authorization_env not in environment:
         document.problem(["proxy", "authorization_env"], f"{settings.authorization_env} is not set")
+    if settings is not None:
+        is_file = isinstance(settings.secret_env, SecretFile)
+        try:
+            if with_secret or not is_file:
+                settings.secrets(environment)
+        except ValueError as error:
+            document.problem(["proxy", "secret_file" if is_file else "secret_env"], str(error))
     try:
         if settings is not None and (tls := settings.tls).configured:
             tls.load()

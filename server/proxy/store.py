@@ -18,6 +18,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from ...base.errors import ConfigurationError, FenceError, FencepostError, OperationIdReused
+from ...base.private_files import create_database, private
 from ...base.token import FencingToken
 from ...outbox.resource import FenceMode
 from ...resources.common.http.secrets import origin
@@ -70,8 +71,6 @@ class MarkState(StrEnum):
 
 
 class StoredResponse(NamedTuple):
-    """The original response to a request."""
-
     status: int
     headers: list[tuple[str, str]]
     body: bytes
@@ -103,9 +102,10 @@ class ProxyStore:
         self.mode = mode
         with ExitStack() as stack:
             try:
-                lock = os.open(f"{path}.lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+                lock = private(f"{path}.lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC)
                 stack.callback(os.close, lock)
                 fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                create_database(path)
                 self._connection = sqlite3.connect(path, isolation_level=None, check_same_thread=False)
                 stack.callback(self._connection.close)
                 self._prepare(path, upstream, now_ns)

@@ -12,7 +12,6 @@ from .store import ProxyStore
 T = TypeVar("T")
 
 BATCH_MAX = 256
-"""Maximum calls per transaction."""
 
 
 class Writer:

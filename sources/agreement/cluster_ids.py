@@ -1,4 +1,4 @@
-"""The clusters that are meant to forget: those of tests, and those of ``fencepost dev``.
+"""Recognises the clusters of tests and of ``fencepost dev``, whose logs may be thrown away on purpose.
 
 A developer's databases outlive the node, and remember its cluster id and fencing token. So every new directory of
 ``dev`` gets the same cluster id, and the time as its incarnation. It can then take over a database from earlier runs.
@@ -13,7 +13,7 @@ DISPOSABLE = "fencepost-disposable"
 """The ids of test clusters begin with this."""
 DEV_CLUSTER = "dev"
 _FIRST_DEV_INCARNATION = 10**9
-"""A cluster with a lower incarnation has got the id ``dev`` from an operator."""
+"""``fencepost dev`` makes no lower incarnation, so such a cluster was only named ``dev`` by an operator."""
 _FIRST_MARKED = 10**15
 """Lower incarnations are from releases before 0.5.0, which did not mark a kept directory."""
 _MARKS = 1000
@@ -43,6 +43,7 @@ def is_thrown_away(owner: Owner) -> bool:
 def is_of_kept_directory(source: SourceState) -> bool:
     if (owner := source.owner) is None or owner.cluster != DEV_CLUSTER:
         return False
-    if owner.incarnation < _FIRST_MARKED:  # Those releases wrote no stamps, so this directory has outlived an upgrade.
-        return bool(source.stamp and source.stamp.history)
+    # Releases without marks wrote no stamps. So a stamp shows that the directory was kept across an upgrade.
+    if owner.incarnation < _FIRST_MARKED:
+        return bool(source.stamp.history)
     return not is_thrown_away(owner)

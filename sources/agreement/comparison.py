@@ -7,7 +7,6 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from ...base.levels import RECEIPTS_LEVEL
 from ...outbox.state.receipt import table_number
 from ...raft.node.apply.counterparts import Counterpart, Disagreement, Loss, Other
 from ..table import Owner, SourceState, Stamp
@@ -29,8 +28,11 @@ from .events import (
 
 
 def compare_at_start(log: LogState, event: NodeStarts) -> list[Action]:
-    """A lone voter begins every term itself, so the claim of a later term cannot come from its own log."""
-    key, source, stamp = source_key(event.name), event.source, event.source.stamp or Stamp()
+    """Refuse to start a lone voter if the table's claim shows that the table belongs to another log.
+
+    A lone voter begins every term itself, so a claim with a later term cannot have come from its own log.
+    """
+    key, source, stamp = source_key(event.name), event.source, event.source.stamp
     if _is_foreign(source, log.owner):
         return [Refuse(Why.OTHER_CLUSTER, key, source=source)]
     if is_thrown_away(log.owner) and is_of_kept_directory(source):
@@ -38,7 +40,7 @@ def compare_at_start(log: LogState, event: NodeStarts) -> list[Action]:
     if not (source.owner and _is_overtaken(source, log.owner)):
         return []
     if source.owner.incarnation == log.owner.incarnation and stamp.history and stamp.serial <= log.now_ns:
-        return []  # An older copy may have claimed the table and taken nothing. Only the relay can tell.
+        return []  # An older copy may have claimed the table and taken nothing. Start, and let the relay find out.
     return [Refuse(Why.DISAGREEMENT, key, foreign_token(log, *source.owner[1:], 0), source)]
 
 
@@ -46,17 +48,17 @@ def compare(log: LogState, event: SourceRead) -> list[Action]:
     key, source = source_key(event.name), event.source
     if _is_foreign(source, log.owner):
         return [Refuse(Why.OTHER_CLUSTER, key, source=source)]
-    record, stamp = _record_of_table(log, key, source.stamp or Stamp()), source.stamp or Stamp()
+    record, stamp = _record_of_table(log, key, source.stamp), source.stamp
     overtaken = _is_overtaken(source, log.owner)
     is_new_dev = is_dev(log.owner) and not record.history and not overtaken
     restored = not is_new_dev and _follows_restore(log.owner, record, source)
     if restored and event.recovered is None:
-        return [Claim(), ReadKeptRows(record.issued)]  # After the claim, the old cluster can take no more rows.
+        return [Claim(), ReadKeptRows(record.issued)]  # Claim first, so that the old cluster takes no more rows.
     is_compared = not is_new_dev and not is_disposable(log.owner.cluster)
     found = _disagreement(log, event, record, restored=restored) if is_compared else None
     found = None if found and found.evidence in log.record(key).accepted else found
     updated = _updated(log, key, record, stamp, found)
-    if source.stamp and log.level >= RECEIPTS_LEVEL and (restored or not record.receipts_from):
+    if restored or not record.receipts_from:
         updated = replace(updated, receipts_from=max(record.issued, stamp.serial) + 1)
     yields = overtaken and found is not None and found.loss is Loss.LOG
     # Before it replaces a higher token, this node commits an entry, which proves that it has no successor.
@@ -66,13 +68,12 @@ def compare(log: LogState, event: SourceRead) -> list[Action]:
     if halted := halt(replace(log, records={**log.records, key: updated})):
         return [*actions, *halted]
     actions.append(Claim())
-    if is_compared and source.stamp and record.receipts_from and not _is_ahead(stamp, record):
+    if is_compared and record.receipts_from and not _is_ahead(stamp, record):
         tables = {*map(table_number, [stamp.history] if stamp.history else [record.history, event.name])}
         actions.append(CheckRows(tables, stamp.serial, stamp.serial - record.lead_ns, _has_gone_back(stamp, record)))
     if restored:
-        # Without a stamp of this incarnation, the next comparison would count the kept rows as missing again. Below
-        # feature level 5 the log can issue no stamp, so the old stamp's history is erased instead.
-        actions.append(RenewStamp(None if found else Stamp(incarnation=log.owner.incarnation)))
+        # Without a stamp of this incarnation, the next comparison would count the kept rows as missing again.
+        actions.append(RenewStamp())
     return actions
 
 
@@ -89,7 +90,7 @@ def halt(log: LogState) -> list[Action]:
 
 
 def foreign_token(log: LogState, incarnation: int, term: int, repeatable: int) -> Disagreement:
-    """A fence holds a token that this log has never issued. Elections may soon pass it, so the disagreement lasts."""
+    """The disagreement for a token that this log never issued. It is lasting, since elections may hide the evidence."""
     return Disagreement(
         loss=Loss.LOG,
         evidence=f"token {incarnation}.{term}",
@@ -104,7 +105,7 @@ def foreign_token(log: LogState, incarnation: int, term: int, repeatable: int) -
 
 
 def _disagreement(log: LogState, event: SourceRead, record: Counterpart, *, restored: bool) -> Disagreement | None:
-    owner, stamp = event.source.owner, event.source.stamp or Stamp()
+    owner, stamp = event.source.owner, event.source.stamp
     known, released = stamp.history == record.history, owner is not None and not owner.cluster
     found = partial(Disagreement, incarnation=log.owner.incarnation, index=log.index, evidence=f"stamp {stamp.serial}")
     # A log that never served the table can still be the older copy of one that did, if it has work from before the
@@ -126,15 +127,15 @@ def _disagreement(log: LogState, event: SourceRead, record: Counterpart, *, rest
             unfinished=stamp.unfinished,
             repeatable=repeatable,
         )
-    # If the stamp agrees, a higher term only shows that some other log has claimed the table and then taken nothing.
+    # A higher term beside a stamp that agrees is no disagreement: another log has claimed the table, but taken nothing.
     if (
         owner
         and _is_overtaken(event.source, log.owner)
         and (not stamp.history or owner.incarnation > log.owner.incarnation)
     ):
         return foreign_token(log, owner.incarnation, owner.term, repeatable)
-    # Receipts name what an older database has lost. The loss is only counted if some commands have none, or are
-    # forgotten.
+    # The row check finds lost rows by their receipts. Only if some commands have no receipt, or are forgotten, is a
+    # disagreement needed, which gives just the number of lost rows.
     is_named = 0 < record.receipts_from <= stamp.serial and event.forgotten_ns < stamp.serial - record.lead_ns
     if _has_gone_back(stamp, record) and not is_named:
         evidence, missing = f"stamp {stamp.serial} before {record.confirmed}", max(record.taken - stamp.taken, 1)
@@ -174,7 +175,7 @@ def _record_of_table(log: LogState, key: str, stamp: Stamp) -> Counterpart:
 
 
 def _retired(log: LogState, key: str, stamp: Stamp) -> Iterator[Store]:
-    """Keeps the records of a table that this name no longer leads to, and of a name that the table no longer has."""
+    """Retire the record of the table that this source used to read, and those of this table's former names."""
     if stamp.history and (earlier := log.record(key)).history not in ("", stamp.history):
         yield Store(f"table {earlier.history}", replace(earlier, disagreements=(), retired=True))
     for name, other in _aliases(log, key, stamp).items():
@@ -200,7 +201,7 @@ def _is_overtaken(source: SourceState, own: Owner) -> bool:
 
 def _follows_restore(own: Owner, record: Counterpart, source: SourceState) -> bool:
     """Whether the log was restored or recovered since it last served this source."""
-    if not source.owner or not source.stamp or _is_overtaken(source, own):
+    if not source.owner or _is_overtaken(source, own):
         return False
     # A table that an operator has released names no cluster, but its stamp still shows which log it has served.
     is_ours = source.owner.cluster == own.cluster or source.stamp.history == record.history != ""

@@ -19,8 +19,9 @@ _NO_RECORD = Counterpart()
 
 
 RELEASE_KEY = "release"
-"""The key of the record that releases a held cluster. In that record, ``incarnation`` is the released incarnation, and
-``accepted`` has the sources that the operator has released unchecked, which the leader does not wait for."""
+"""The key of the record that releases a held cluster. Its ``incarnation`` is the released one. ``accepted`` lists the
+sources that were released unchecked, for which the leader does not wait if they are unavailable.
+"""
 
 
 def source_key(name: str) -> str:
@@ -37,16 +38,15 @@ def server_key(resource: str) -> str:
 
 
 def new_rows_key(source: str) -> str:
-    """The record of the operator's word that rows may reuse the ids of the losses up to the stamp ``issued``."""
+    """The key of the record that lets new rows reuse the ids of the rows lost up to the stamp ``issued``."""
     return f"new-rows {source}"
 
 
 class LogState(Struct, frozen=True):
-    """The log's side of every decision."""
+    """What ``step`` knows about the log when it decides."""
 
     owner: Owner
     """The cluster's id, and the highest token that this log has issued."""
-    level: int = 1
     index: int = 0
     now_ns: int = 0
     records: Mapping[str, Counterpart] = {}
@@ -86,11 +86,11 @@ class SourceRead(Struct, frozen=True):
     forgotten_ns: int = 0
     """Commands that finished up to this time may be forgotten."""
     recovered: int | None = None
-    """After :class:`ReadKeptRows`, how many rows that has brought back."""
+    """How many rows :class:`ReadKeptRows` has brought back, or None if it has not been carried out yet."""
 
 
 class RowsChecked(Struct, frozen=True):
-    """A part of the result of :class:`CheckRows`: whether the table has each of these commands' row or cancellation."""
+    """One page of the result of :class:`CheckRows`. ``present`` says by command whether the table has its row."""
 
     name: str
     lost: Lost
@@ -98,7 +98,7 @@ class RowsChecked(Struct, frozen=True):
 
 
 class LossesReviewed(Struct, frozen=True):
-    """The source has the stamp ``serial``. Each loss comes with the serial after which the log took what is lost."""
+    """The source has the stamp ``serial``. Each loss is paired with a serial from before the log took the lost row."""
 
     name: str
     serial: int
@@ -129,11 +129,11 @@ class LedgerAnswered(Struct, frozen=True):
     sources: Mapping[str, str]
     """By source, the server on which this leader has last compared it; empty if it has not."""
     confirmed: Collection[str]
-    """The sources whose addresses have still led there since the ledger has reached its server."""
+    """The sources whose addresses were checked after the ledger reached its server, and have not moved."""
 
 
 class StampWanted(Struct, frozen=True):
-    """The commands of ``rows`` rows are committed, and the table has the stamp ``stored``."""
+    """A relay needs a new stamp to delete ``rows`` rows, whose commands are committed. The table has ``stored``."""
 
     name: str
     stored: Stamp
@@ -234,7 +234,7 @@ class Refuse(Struct, frozen=True):
 
 
 class Store(Struct, frozen=True):
-    """Commit this record. That may be skipped if the log has it, unless the entry has to prove that this node leads."""
+    """Commit this record. If the log has it already, that is skipped unless ``proves_leadership`` is set."""
 
     key: str
     record: Counterpart
@@ -263,9 +263,7 @@ class CheckRows(Struct, frozen=True):
 
 
 class RenewStamp(Struct, frozen=True):
-    """Store a new stamp before any row is taken. If the feature level allows none, store ``fallback`` instead."""
-
-    fallback: Stamp | None
+    """Store a new stamp before any row is taken."""
 
 
 class UseStamp(Struct, frozen=True):
@@ -273,17 +271,17 @@ class UseStamp(Struct, frozen=True):
 
 
 class StepDown(Struct, frozen=True):
-    """Let elections raise the term beyond the fence's."""
+    """Give up leadership, so that further elections raise the term above that of the fence."""
 
 
 class Rename(Struct, frozen=True):
-    """The row asks for other work than the command. Give it this id, and read it again."""
+    """The row asks for other work than the command with its id. Give the row this new id, and read it again."""
 
     operation_id: str
 
 
 class Repeat(Struct, frozen=True):
-    """Delete the row, because the command stands for it."""
+    """Delete the row without submitting it, because the log's command with its id does the same work."""
 
 
 Action = Refuse | Store | Losses | Claim | ReadKeptRows | CheckRows | RenewStamp | UseStamp | StepDown | Rename | Repeat

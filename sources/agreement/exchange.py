@@ -7,16 +7,18 @@ from collections.abc import Callable, Collection, Coroutine, Iterable, Sequence
 from typing import Any, TypeVar
 
 from ...base.errors import ConfigurationError, NotLeader, WrongCluster
-from ...base.levels import RECEIPTS_LEVEL, STAMPS_LEVEL
 from ...outbox.capabilities import overlooks_repeats
 from ...outbox.dispatch.sources import Leadership
 from ...outbox.state.codec import TIME_NS_MAX
 from ...outbox.state.receipt import receipt_encoder, table_number
 from ...outbox.state.retention import forgotten_until_ns
-from ...raft.node.apply.counterparts import Counterpart
+from ...outbox.status import Cause
+from ...raft.node.apply.counterparts import Counterpart, Loss
 from ..endings import EndingKeeper
 from ..kept import KeptRows
-from ..table import Owner, Row, SourceState, Stamp, Table, TableChanged, how_to_migrate, run_on
+from ..pruning import KeptPruner, pause_s
+from ..shortfall import shortfall
+from ..table import Owner, Row, SourceState, Stamp, Table, TableChanged, run_on
 from .events import (
     Action,
     CheckRows,
@@ -34,19 +36,21 @@ from .events import (
 from .gate import AgreementGate
 from .row_check import RowCheck
 from .step import step
-from .store import LEVEL_POLL_S, CounterpartStore
+from .store import CounterpartStore
 
 T = TypeVar("T")
 
+POLL_S = 0.05
 REFRESH_S = 1.0
 """How long the source's count of unfinished commands may be out of date, if no row is deleted meanwhile."""
 PRUNE_S = 10.0
+"""The least pause between two passes over the kept rows, and how often a missing table is looked for."""
 LEDGER_WAIT_S = 3.0
-"""How long the rows that have come back wait for the news that their effects are lost."""
+"""How long a relay whose database has gone back waits for the ledgers to report lost effects, before it takes rows."""
 
 
 class Exchange:
-    """Runs on the relay's thread, except for the last group of methods."""
+    """Runs on the relay's thread, except for the methods under the heading "on the node's loop"."""
 
     def __init__(
         self,
@@ -76,17 +80,17 @@ class Exchange:
         """``SourceState.offered`` as of the latest comparison."""
         self._serial = 0
         """The highest serial that the table may have."""
-        self.missing_migration = ""
-        """What an operator has to do before stamps are stored, and rows and endings kept."""
-        self.lacks_only_endings = False
+        self.shortfall: Cause | None = None
+        """What the tables lack for keeping rows and endings."""
+        self._pruner: KeptPruner | None = None
         self.hurry = False
-        """Whether the node is about to stop, so that an outdated stamp is to be replaced at once."""
-        self._stamps = self._keeps = False
+        """Set when the node is about to stop. An outdated stamp is then replaced without waiting for ``REFRESH_S``."""
+        self._keeps = False
         self._compared_at = (0, 0)
         self._stored: tuple[int, ...] = ()
         self._issued: tuple[int, ...] = ()
         """The log's activity when the stored stamp was issued, and when the latest one was."""
-        self._refresh_at = self._prune_at = 0.0
+        self._refresh_at = self._prune_at = self._look_at = 0.0
 
     async def begin(self, table: Table, owner: Owner, effects: Collection[str]) -> None:
         """Compare the two sides, and claim the table. Raises a ``FencepostError`` if no row may be taken."""
@@ -107,23 +111,23 @@ class Exchange:
                         check = RowCheck(self._name, wanted, self._records, self._tenure)
                         await check.run(table, self._hold_dispatch)
                         resources = check.resources if went_back else set()
-                    case RenewStamp(fallback):
-                        await self.settle(table, [], [], stamp := await self.issue(table, 0) or fallback)
-                        if stamp and table.stamp and table.stamp.incarnation != stamp.incarnation:
-                            raise TableChanged  # The application held SQLite's write lock.
-        except (TableChanged, NotLeader):  # Neither says that the source is unavailable.
+                    case RenewStamp():
+                        await self.settle(table, [], [], stamp := await self.issue(table, 0))
+                        if table.stamp.incarnation != stamp.incarnation:
+                            raise TableChanged  # The stamp was not stored, because SQLite was locked.
+        except (TableChanged, NotLeader):  # These are no outage of the source, so they are not reported as one.
             raise
         except Exception:
             self._node_loop.call_soon_threadsafe(self._compared, started_ns, False)
             raise
         before, self.server = self.server, table.server
         self._is_awaited, self.is_compared = False, True
-        if self.server != before:  # A ledger may be waiting for this, or may still be on the old server.
+        if self.server != before:  # A ledger may await this comparison or be on the old server, so check them again.
             self._node_loop.call_soon_threadsafe(self._tenure.check_ledgers)
         self._node_loop.call_soon_threadsafe(self._compared, started_ns, True)
-        # The relay could otherwise delete a cancellation whose command is among the kept rows of another source.
+        # Wait for every source's kept rows, or a cancellation could be deleted before its command is entered.
         while self._gate.unread:  # noqa: ASYNC110 - only after a restore
-            await asyncio.sleep(LEVEL_POLL_S)
+            await asyncio.sleep(POLL_S)
         if resources:
             await self._on_node(self._await_ledgers, resources)
 
@@ -137,24 +141,22 @@ class Exchange:
         return 0
 
     def interrupted(self) -> None:
-        """Call when the table has failed or changed. A ledger in the same database may have lost records."""
+        """Call when the table has failed or changed. The ledgers are checked again, as they may share its database."""
         if self.is_compared:
             self.is_compared = False
             self._node_loop.call_soon_threadsafe(self._tenure.check_ledgers)
 
     def receipts(self, table: Table) -> Callable[[int, float], bytes]:
         """A function that makes the receipt for the id and the time of a row that was read since the last stamp."""
-        if table.stamp is None or self._compared_at[0] < RECEIPTS_LEVEL:
-            return lambda row_id, created_s: b""
         return receipt_encoder(table_number(table.stamp.history or self._name), self._serial)
 
     async def offer(self, table: Table, rows: Sequence[Row], undeleted: Iterable[int]) -> bool:
-        """Call before rows are submitted. They can be executed before they are deleted, which a restore must know.
+        """Note in the table which rows are about to be submitted, so that a restore knows that they may have run.
 
-        That costs a commit. Without ``keep_rows``, it is spent only if a resource would not recognise a repeat.
-        Returns whether it was.
+        The note costs a commit. Without ``keep_rows``, it is written only if a resource would not recognise a repeat.
+        Returns whether it was written.
         """
-        if not rows or not (self._keeps or (self._stamps and self._would_repeat({row.resource for row in rows}))):
+        if not rows or not (self._keeps or self._would_repeat({row.resource for row in rows})):
             return False
         await table.offer({*(row.id for row in rows), *undeleted}, insist=self._keeps)
         return True
@@ -162,9 +164,9 @@ class Exchange:
     def _would_repeat(self, names: Collection[str]) -> bool:
         return any(overlooks_repeats(each) for name, each in self._records.effects.resources.items() if name in names)
 
-    async def issue(self, table: Table, rows: int, *, deferred: bool = False) -> Stamp | None:
-        """The stamp with which this many rows may be deleted, whose commands are committed."""
-        return await self._on_node(self._issue, table.stamp, rows, deferred) if self._stamps else None
+    async def issue(self, table: Table, rows: int, *, deferred: bool = False) -> Stamp:
+        """Issue the stamp to store when this many rows are deleted. Their commands must be committed already."""
+        return await self._on_node(self._issue, table.stamp, rows, deferred)
 
     async def settle(
         self, table: Table, done: Sequence[Row], refused: Sequence[tuple[Row, str]], stamp: Stamp | None
@@ -173,7 +175,7 @@ class Exchange:
             return set()
         before = table.stamp
         settled = await table.settle(done, refused, stamp, keep=self._keeps)
-        if stamp and before and (after := table.stamp) and after.serial >= stamp.serial:
+        if stamp and (after := table.stamp).serial >= stamp.serial:
             if after.taken > before.taken:
                 self._node_loop.call_soon_threadsafe(self._confirm, after)
             self._stored, self._refresh_at = self._issued, asyncio.get_running_loop().time() + REFRESH_S
@@ -185,17 +187,17 @@ class Exchange:
         if not self.is_compared or self._compared_at != (self._records.levels.level, self._records.repairs):
             raise TableChanged  # A higher feature level and an operator's repair call for a new comparison too.
         await self.endings.write_paced(table)
-        if self._stamps and (self.hurry or now >= self._refresh_at):
+        if self.hurry or now >= self._refresh_at:
             self._refresh_at = now + REFRESH_S
             if await self._on_node(self.is_outdated):
                 await self.settle(table, [], [], await self.issue(table, 0))
-        if self.keep_ns and self._stamps and now >= self._prune_at:
-            if self.missing_migration:
-                source = await table.state()
-                if source.can_keep_endings if self._keeps else source.can_keep:
-                    raise TableChanged
-            more = self._keeps and await table.prune(self._now_ns() - self.keep_ns)
-            self._prune_at = now if more else now + PRUNE_S
+        if self.shortfall and now >= self._look_at:
+            self._look_at = now + PRUNE_S
+            if shortfall(self._name, await table.state()) != self.shortfall:
+                raise TableChanged
+        if self._pruner and now >= self._prune_at:
+            more = await self._on_node(self._may_prune) and await self._pruner.step(table)
+            self._prune_at = now if more else now + max(PRUNE_S, pause_s(self.keep_ns))
 
     async def _on_node(self, work: Callable[..., Coroutine[Any, Any, T]], *arguments: Any) -> T:
         return await run_on(self._node_loop, work, *arguments)
@@ -204,23 +206,26 @@ class Exchange:
 
     async def is_outdated(self) -> bool:
         """Whether commands have come or advanced since the stored stamp was issued."""
-        # A stamp that proves a disagreement is replaced only in order to take rows. As long as that stamp stays, the
-        # return of the right data ends the disagreement.
+        # While the stored stamp is the evidence of a disagreement, it is replaced only in order to take rows. As long
+        # as it stays, the operator can end the disagreement by bringing back the right data.
         undecided = any(not each.lasting for each in self._records.latest(self._key).disagreements)
-        return self._stamps and not undecided and self._records.activity() != self._stored
+        return not undecided and self._records.activity() != self._stored
 
     async def is_complete(self) -> bool:
-        """Whether a stop would leave both sides up to date."""
+        """Whether the table has all endings and a current stamp, and the log has confirmed that stamp."""
         if self.endings.is_behind or await self.is_outdated():
             return False
-        await asyncio.sleep(0)  # The relay's thread may have just asked for a confirmation.
+        await asyncio.sleep(0)  # Let a ``_confirm`` run first that the relay's thread has just scheduled.
         applied = self._records.applied.get(self._key, Counterpart())
         return applied.confirmed >= self._records.latest(self._key).confirmed
 
+    async def _may_prune(self) -> bool:
+        """A log that is behind must not prune: it would take the commands that it lacks for finished ones."""
+        records = self._records.applied.values()
+        return not any(found.loss is Loss.LOG for each in records for found in each.disagreements)
+
     async def _compare(self, source: SourceState, recovered: int | None) -> list[Action]:
-        records, machine, stamp = self._records, self._records.machine, source.stamp or Stamp()
-        while (stamp.history or self.keep_ns) and records.level_is_rising():  # noqa: ASYNC110 - rare and brief
-            await asyncio.sleep(LEVEL_POLL_S)
+        records, machine, stamp = self._records, self._records.machine, source.stamp
         self._compared_at = records.levels.level, records.repairs
         self._plan(source)
         firsts = (next(iter(each.values())).submitted_ns for each in machine.pending.values() if each)
@@ -249,28 +254,18 @@ class Exchange:
         self._gate.compared(self._tenure.token, self._name, succeeded)
 
     async def _await_ledgers(self, resources: Collection[str]) -> None:
-        for _ in range(round(LEDGER_WAIT_S / LEVEL_POLL_S)):
+        for _ in range(round(LEDGER_WAIT_S / POLL_S)):
             if not any(map(self._tenure.is_checking_ledger, resources)):
                 return
-            await asyncio.sleep(LEVEL_POLL_S)
+            await asyncio.sleep(POLL_S)
 
     def _plan(self, source: SourceState) -> None:
-        self._stamps = source.stamp is not None and self._records.levels.level >= STAMPS_LEVEL
-        self._keeps = self._stamps and source.can_keep and bool(self.keep_ns)
-        self.lacks_only_endings = self._keeps and not source.can_keep_endings
-        self.endings.begin(keeps=self._keeps and source.can_keep_endings)
-        self._stored, self._refresh_at, self.missing_migration = (), 0, ""
-        if source.stamp is None:
-            self.missing_migration = how_to_migrate(self._name)
-        elif not self._stamps:
-            self.missing_migration = "raise the feature level:  fencepost cluster upgrade"
-        elif self.keep_ns and not self._keeps:
-            self.missing_migration = "create fencepost_kept, and GRANT SELECT, INSERT, DELETE on it to the nodes' role"
-        elif self.lacks_only_endings:
-            self.missing_migration = (
-                "if the table fencepost_endings exists, GRANT SELECT, INSERT, DELETE on it to the nodes' role; "
-                f"otherwise {how_to_migrate(self._name)}"
-            )
+        self._keeps = source.can_keep and bool(self.keep_ns)
+        self.endings.begin(keeps=(keeps_endings := self._keeps and source.can_keep_endings))
+        parts = self.keep_ns, self._records.machine, self._now_ns, self._node_loop
+        self._pruner = KeptPruner(*parts, self.endings.ending_of if keeps_endings else None) if self._keeps else None
+        self._stored, self._refresh_at = (), 0
+        self.shortfall = shortfall(self._name, source) if self.keep_ns else None
 
     async def _issue(self, stored: Stamp, rows: int, deferred: bool) -> Stamp:
         self._issued, holder = self._records.activity(), self._tenure.authority.holder

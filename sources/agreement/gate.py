@@ -6,7 +6,6 @@ from collections.abc import Awaitable, Callable, Collection
 
 from ...base.errors import OperationIdReused
 from ...base.holds import began_with_hold
-from ...base.levels import RECEIPTS_LEVEL
 from ...base.token import FencingToken
 from ...base.units import SECOND
 from ...outbox.dispatch.sources import SourceGate
@@ -37,28 +36,33 @@ from .events import (
 )
 from .relays import Relays
 from .step import is_behind, is_overtaken, refusal, step
-from .store import LEVEL_POLL_S, CounterpartStore
+from .store import CounterpartStore
 
 FIRST_ANSWER_S = 2
 """How long a leader waits for a source that neither answers nor fails, after a start of all nodes or a claim."""
 
 
 class AgreementGate(SourceGate):
-    """Only the first leader after a start of all nodes waits for the comparison. A running log cannot go back."""
+    """Holds back dispatch and writes while the log and a counterpart disagree, or have yet to be compared.
+
+    A running log cannot go back, so only the first leader after a start of all nodes waits for the comparison.
+    """
 
     def __init__(self, records: CounterpartStore, relays: Relays) -> None:
         self._records = records
         self._loop = records.loop
         self._machine = records.machine
         self._relays = relays
+        self._disagrees = records.loop.applier.cluster.has_disagreements
+        """A quick test that lets most calls skip ``step``, which is too slow for every row or turn of the loop."""
         self._compares = not is_disposable(records.directory.cluster_id)
         self._token: FencingToken | None = None
         self.first_term = 0
-        """The first leader's term that this process has seen. An activation since then shows a running cluster."""
+        """The first term in which this process saw a leader. An activation since then proves that the cluster ran."""
         self._since = 0
         self._has_findings = False
         self._log = records.state()
-        """The log's state in this turn of the loop, as long as commands may be withheld."""
+        """The state from which ``why_withheld`` answers. ``why_closed`` renews it whenever there are findings."""
         self._keeping: Collection[str] = ()
         self._unanswered: set[str] = set()
         self._undelivered: set[str] = set()
@@ -83,13 +87,6 @@ class AgreementGate(SourceGate):
             if succeeded:
                 self.unread.discard(name)
             self._loop.wake()
-
-    def _disagrees(self) -> bool:
-        """Most questions come in every turn of the loop, or for every row. This spares them the step."""
-        for record in self._records.applied.values():  # noqa: SIM110 - a generator would take three times as long
-            if record.disagreements:
-                return True
-        return False
 
     def _ask(self, event: Event, log: LogState) -> Cause | None:
         refused = refusal(log, event)
@@ -139,11 +136,11 @@ class AgreementGate(SourceGate):
             self._undelivered = set(filter(self._awaits_cancellations, self._undelivered))
         self._has_findings = self._disagrees() or bool(self._machine.losses.open)
         self.withholds = self._has_findings or bool(self._machine.newer_endings)
-        self.checks_ledgers = self._compares and self._machine.level >= RECEIPTS_LEVEL
+        self.checks_ledgers = self._compares
         if not (self._has_findings or self._unanswered or self.unread or self.checking or self._undelivered):
             return None
         log = self._log = self._records.state(committed=True)
-        # A newer copy of this log may have pruned the records of the successes that this log remembers.
+        # Check no ledger while this log is behind: records that a newer copy has pruned would look like lost effects.
         self.checks_ledgers &= not any(
             is_behind(log, each) and not is_overtaken(log, key, each) for key, each in log.disagreements()
         )
@@ -191,7 +188,7 @@ class AgreementGate(SourceGate):
         return step(self._records.state(), LedgerAnswered(name, server, sources, confirmed))
 
     def unkept_from_ns(self) -> int:
-        """After a restore, the endings are stored only when their follow-ups have been restored too."""
+        """The time from which follow-ups wait for stored endings. None waits while kept rows are still unread."""
         level_index = self._loop.applier.cluster.state.level_index
         waits = self._keeping and not self.unread and may_be_renamed(self._machine, level_index)
         return self._relays.unkept_from_ns() if waits else TIME_NS_MAX
@@ -220,8 +217,6 @@ class AgreementGate(SourceGate):
         def decide() -> None:
             if tenure is None or tenure.authority.revoked:
                 step_down()
-            elif records.level_is_rising():
-                self._loop.event_loop.call_later(LEVEL_POLL_S, self._loop.guarded(decide))
             else:
                 actions = step(
                     records.state(), self._refusal_of(name, fence if fence and fence.token >= tenure.token else None)

@@ -15,7 +15,6 @@ from ...outbox.state.loss_table import ROW_WAS_LOST, LossStatus, Lost
 from ...outbox.state.related_ids import successor_of
 from ...outbox.status import Cause
 from ...raft.node.apply.counterparts import Disagreement, Loss, Other
-from ..table import Stamp
 from .cluster_ids import DEV_CLUSTER
 from .events import LogState, Refuse, Why
 from .step import is_behind, is_overtaken, needs_new_incarnation
@@ -135,7 +134,7 @@ class Messages:
     def refused_start(self, refuse: Refuse) -> Cause:
         if (found := refuse.disagreement) is None:
             return self.refusal(refuse)
-        other, stamp = "a newer copy of this data directory", refuse.source.stamp or Stamp()
+        other, stamp = "a newer copy of this data directory", refuse.source.stamp
         first = "use that directory if you have it, unless it is an old copy that ran by mistake"
         if found.seen_incarnation > self.log.owner.incarnation:
             first = "use that directory if it has replaced this one"
@@ -147,7 +146,7 @@ class Messages:
         )
 
     def disagreement(self, key: str, found: Disagreement) -> Cause:
-        """At feature level 5, a record holds its message instead of the facts. The remedy is always made anew."""
+        """The message and the remedy. A record of feature level 5 has no facts, so its stored message is used."""
         subject, _, name = key.partition(" ")
         if found.loss is Loss.DATABASE:
             return self._older_database(name, found)
@@ -172,7 +171,7 @@ class Messages:
             first = "if the restored copy has replaced this cluster, stop this cluster; otherwise stop the copy"
         elif found.other is Other.LOG:
             first += ", restore a backup into new directories with snapshot restore --incarnation "
-            first += f"{self._next_incarnation(found)} --hold, and release them as below; without a backup"
+            first += f"{self._next_incarnation(found)}, and release them as below; without a backup"
         if needs_new_incarnation(self.log, key, found):
             return f"{first}, {way}; cluster accept would not be enough, and is refused"
         return f"{first}, {way}; or give up what is missing, and risk repeats:  {accept}"
@@ -181,7 +180,7 @@ class Messages:
         """The remedy for a held cluster whose incarnation has been used before."""
         way = f"stop the node or its application, and start it again after:  {self._recover_as(incarnation)}"
         if self.node:
-            way = f"stop the nodes, and repeat the restore or recovery with --incarnation {incarnation} --hold"
+            way = f"stop the nodes, and repeat the restore or recovery with --incarnation {incarnation}"
         return f"{way}; {_THEN_RELEASE}"
 
     def _next_incarnation(self, found: Disagreement) -> int:
@@ -193,7 +192,7 @@ class Messages:
 
     def _recover_as(self, incarnation: int) -> str:
         directory = shlex.quote(str(self.data_dir))
-        return f"fencepost cluster recover --unsafe --data-dir {directory} --incarnation {incarnation} --hold"
+        return f"fencepost cluster recover --unsafe --data-dir {directory} --incarnation {incarnation}"
 
     def _older_database(self, name: str, found: Disagreement | None) -> Cause:
         counts = self.log.losses.open
@@ -253,8 +252,8 @@ def _older_log(subject: str, found: Disagreement) -> str:
 
 def _other_cluster(name: str, refuse: Refuse) -> Cause:
     assert refuse.source.owner is not None
-    cluster, stamp = refuse.source.owner.cluster, refuse.source.stamp or Stamp()
-    first = "use the data directory that has that cluster's commands, or restore a backup of it with --hold"
+    cluster, stamp = refuse.source.owner.cluster, refuse.source.stamp
+    first = "use the data directory that has that cluster's commands, or restore a backup of it"
     if cluster == DEV_CLUSTER:
         first = "run fencepost dev once with an empty --data-dir, and then use that directory for both"
     counted, release = "", "DELETE FROM fencepost_source, start the node, and run"

@@ -7,10 +7,10 @@ from typing import Protocol
 
 class Relays(Protocol):
     def servers(self) -> dict[str, str]:
-        """The server on which this leader has last compared each source, or empty. Files are left out once compared."""
+        """By source, the server on which this leader last compared it, or "". A compared SQLite source is left out."""
 
     def refresh(self, name: str) -> None:
-        """Have the source read, and have a new connection ask which server has its address."""
+        """Ask the relay to read its table now, and to check on a new connection which server has its address."""
 
     def is_current(self, name: str, since_ns: int) -> bool:
         """Whether the source is compared, and both steps of :meth:`refresh` have found no change since this time."""
@@ -24,7 +24,7 @@ class Relays(Protocol):
     def is_unavailable(self, name: str) -> bool: ...
 
     def unkept_from_ns(self) -> int:
-        """The time from which an available source with ``keep_rows`` has yet to store the endings."""
+        """The earliest time from which some available source with ``keep_rows`` has not stored the endings yet."""
 
     def were_read_since(self, time_ns: int) -> bool:
         """Whether each source has been read, or has failed, since this time. If not, request the reads."""

@@ -27,7 +27,6 @@ from ...api.losses import (
 )
 from ...api.method import Empty, serves
 from ...base.errors import Busy, NotFound, NotLeader, OutcomeUnknown, WrongState
-from ...base.levels import RECEIPTS_LEVEL, STAMPS_LEVEL
 from ...base.replies import Reply
 from ...base.units import SECOND
 from ...base.values import json_or_text, suggested
@@ -55,7 +54,7 @@ EXAMINED_MAX = 10_000
 DETAILS_BYTES_MAX = 1 << 20
 """A page ends once its payloads and results reach this size, so that it fits in a frame."""
 TROUBLE_PATIENCE_S = 5
-"""How long a request waits for a resource that is in trouble. For a healthy one, it waits until it times out."""
+"""How long a request waits for a failing resource. It waits for a healthy one until its own timeout."""
 REDO_PATIENCE_S = 10
 """How long a redo waits for its next command to end, and then for the rows that its commands have enqueued."""
 PAUSE_S = 0.02
@@ -74,7 +73,7 @@ class RepairCalls:
         self._require_leader = require_leader
         self._relays = relays
         self._redoing: list[Leadership] = []
-        """The term of each redo that is under way."""
+        """The leadership under which each running redo began. Lists and acceptances wait while theirs is in here."""
         self._first_asked_ns: dict[str, int] = {}
         """For each resource, the time of the oldest request for its losses that has not been answered yet."""
         self._may_have_been_applied = may_have_been_applied
@@ -135,7 +134,7 @@ class RepairCalls:
     def _when_read(
         self, tenure: Leadership, call: PendingCall, name: str, remedy: str, then: Callable[[], None]
     ) -> None:
-        """Call ``then`` once new reads have shown what ``name`` has lost. A lost effect may have lost its row too."""
+        """Call ``then`` once new reads have shown what ``name`` has lost. For a resource, all sources are read too."""
         records, relays, since_ns = self._records, self._relays(), self._records.effects.now_ns()
         resources = [each for each in records.effects.resources if name in ("", each)]
         sources = [each for each in records.defined if resources or name in ("", each)]
@@ -192,9 +191,7 @@ class RepairCalls:
         accepted = [each for each in (*messages.disagreements(), *effects) if name in ("", each.name)]
         body = Accepted(accepted, [each for each in log.vanished if name in ("", each)])
         body.takes_new_rows = sources_with_lost_rows(log, name) if request.take_new_rows else []
-        if accepted:
-            records.levels.require("accepting a loss", RECEIPTS_LEVEL if request.cancel else STAMPS_LEVEL)
-        # These entries also record who has accepted the losses, and why.
+        # Store even the records that are unchanged, so that the log shows who has accepted the losses, and why.
         stores = {(key := f"{each.subject} {each.name}"): Store(key, log.record(key), True) for each in accepted}
         stores |= {each.key: each for each in actions if isinstance(each, Store)}
         repair = self._accept(request, tenure, call, body)
@@ -252,7 +249,6 @@ class RepairCalls:
     @serves(RedoEffects)
     def redo(self, request: RedoEffects, reply: Reply[Redone]) -> None:
         tenure, resource = self._tenure(request.resource, request.note), request.resource
-        self._records.levels.require("executing lost effects again", RECEIPTS_LEVEL)
         if resource not in self._records.effects.resources:
             raise NotFound(f"the leader has no resource {resource!r}", next_step="fencepost cluster losses")
         known = self._machine.losses.by_id[Lost.EFFECT]
@@ -272,7 +268,7 @@ class RepairCalls:
         begin() if request.ids else self._when_read(tenure, call, resource, remedy, begin)
 
     def _redo_in_rounds(self, request: RedoEffects, tenure: Leadership, call: PendingCall) -> _Repair[None]:
-        """Later rounds take only commands that the first has skipped, so a new loss is not redone unasked."""
+        """Redo, and then retry the skipped commands, whose rows may have come back. A newer loss is left alone."""
         self._redoing.append(tenure)
         try:
             body, redone, skipped = yield from self._redo(request)
@@ -323,14 +319,14 @@ class RepairCalls:
         ids = [each.operation_id for each in chosen]
         for first in range(0, len(ids), NAMED_AT_ONCE):
             part, rows = ids[first : first + NAMED_AT_ONCE], machine.losses.by_id[Lost.ROW]
-            # To name a command is to choose that it runs, even if its row is lost or it was to be cancelled.
+            # A command that the operator has named runs even if its row is lost, so that loss is accepted first.
             accepted = [
                 Losses(Lost.ROW, rows[name].name, LossStatus.ACCEPTED, [name])
                 for name in part
                 if named and name in rows
             ]
             yield [*accepted, *(Redo(name, request.by, request.note, not named) for name in part)]
-        # A redo has settled the lost follow-ups of its own command, so those are not left for the operator.
+        # Count only the losses that are still open, because redoing a command settles those of its follow-ups.
         left = sum(machine.losses.status(Lost.EFFECT, name) is LossStatus.OPEN for name in skipped)
         return Redone(len(ids), ids[:LISTED_MAX], left, late[:LISTED_MAX]), ids, skipped
 
@@ -341,7 +337,7 @@ class RepairCalls:
             yield [each for each in own if (each.operation_id in ids if ids else each.status is LossStatus.OPEN)]
 
     def _continue(self, tenure: Leadership, call: PendingCall, repair: _Repair[None]) -> None:
-        """The repair goes on after its call has timed out, for as long as this node leads."""
+        """Run the repair's next step. It goes on even after its call has timed out, for as long as this node leads."""
 
         def give_up() -> None:
             repair.close()

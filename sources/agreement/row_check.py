@@ -47,7 +47,7 @@ class RowCheck:
             await self._decide(reviewed)
         async for receipts in self._on_node(self._taken()):
             created = await table.created([each.row_id for each in receipts.values()]) if receipts else {}
-            # A row may have come back with the id that it had before it was renamed.
+            # Compare by original ids, because a restored database may have a renamed row under its old id again.
             created = {(row_id, original_of(name)): time_s for (row_id, name), time_s in created.items()}
             present = {
                 name: each.is_for(created.get((each.row_id, original_of(name)))) for name, each in receipts.items()
@@ -60,7 +60,7 @@ class RowCheck:
             await self._report(table, Lost.CANCELLATION, {name: name in waiting for name in names})
 
     async def _report(self, table: Table, lost: Lost, present: Mapping[str, bool]) -> None:
-        # The deletion of an earlier relay, whose answer never came, may have been committed during the check.
+        # If the stamp has changed, an earlier relay's deletion may explain the missing rows, so compare again.
         if not all(present.values()) and (await table.state()).stamp != table.stamp:
             raise TableChanged
         items = iter(present.items())
@@ -83,7 +83,7 @@ class RowCheck:
             page, is_recent = {}, False
             for index, command, _ in islice(scan(self._machine, Filter(), before, newest_first=True), SCANNED_AT_ONCE):
                 assert command is not None
-                # These have the time of the entry that caused them, which may be long before that of their own entry.
+                # A queued command has the older time of the entry that caused it, so its time must not end the scan.
                 was_queued = is_follow_up_id(command.operation_id) or bool(enqueuing_entry(command.receipt))
                 before, is_recent = index, command.submitted_ns >= check.since_ns or was_queued
                 if not is_recent:

@@ -22,7 +22,7 @@ from .events import Action, LogState, StampStored, StampWanted, Store, UseStamp,
 
 def issue(log: LogState, event: StampWanted) -> list[Action]:
     record, stored = log.record(key := source_key(event.name)), event.stored
-    # A serial is the cluster time if it can be. Two logs then never issue the same serial, and it dates the kept rows.
+    # Use the cluster time as the serial if possible, so that two logs never issue the same one and kept rows are dated.
     serial = max(record.issued + 1, stored.serial + 1, log.now_ns)
     history = stored.history or record.history or f"{event.holder}/{event.name}"
     stamp = Stamp(history, log.owner.incarnation, serial, event.unfinished, stored.taken + event.rows)

@@ -7,7 +7,6 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from ...base.levels import RECEIPTS_LEVEL, STAMPS_LEVEL
 from ...outbox.resource import Guarantee
 from ...outbox.state.codec import Losses
 from ...outbox.state.loss_table import LossStatus, Lost
@@ -68,12 +67,12 @@ def in_force(record: Counterpart, incarnation: int) -> Counterpart:
 
 
 def is_behind(log: LogState, found: Disagreement) -> bool:
-    """Whether another log has used the indexes and terms that lie ahead of this one."""
+    """Whether a newer copy or another log has got further than this one, whose next indexes and terms are thus used."""
     return found.loss is Loss.LOG and found.incarnation == log.owner.incarnation
 
 
 def is_overtaken(log: LogState, key: str, found: Disagreement) -> bool:
-    """Whether a restored copy of this cluster has claimed a resource. No election passes its token."""
+    """Whether a restored copy of this cluster has claimed a resource, which no election here can then win back."""
     return key.startswith(resource_key("")) and found.seen_incarnation > log.owner.incarnation
 
 
@@ -89,7 +88,7 @@ def needs_new_incarnation(log: LogState, key: str, found: Disagreement) -> bool:
 
 
 def _remembers_lanes(log: LogState, resource: str) -> bool:
-    """The state machine is fenced too, but it keeps no lane positions, and goes back together with the log."""
+    """Whether the resource keeps lane positions that outlast the log. The state machine is fenced, but keeps none."""
     return resource != MACHINE and log.guarantees.get(resource) is Guarantee.FENCED
 
 
@@ -138,9 +137,7 @@ def _reusable_ids(record: Counterpart) -> ReusableIds | None:
 def _claim_refused(log: LogState, event: ClaimRefused) -> list[Action]:
     record, (incarnation, term) = log.record(key := resource_key(event.name)), event.fence or log.owner[1:]
     overtaken = incarnation > log.owner.incarnation
-    if log.level < STAMPS_LEVEL and not overtaken:
-        return [StepDown()]
-    # Only a copy of this cluster's directories can have executed its commands. Any other holder began with no log.
+    # Commands can be repeated only if the holder ran on a copy of our directories. Any other holder never had them.
     repeatable = event.inherited if event.by_member and event.active and not overtaken else 0
     found = comparison.foreign_token(log, incarnation, term, repeatable)
     if event.fence is None:
@@ -158,10 +155,10 @@ def _claim_accepted(log: LogState, event: ClaimAccepted) -> list[Action]:
     record = log.record(key := resource_key(event.name))
     left = tuple(each for each in record.disagreements if not is_overtaken(log, key, each))
     updated = replace(record, disagreements=left)
-    # A resource may get a ledger under its old name. Its earlier successes have no record there, but are not lost.
+    # Note where the ledger begins, so that the resource's earlier successes, which it lacks, do not count as lost.
     if event.has_ledger and record.ledger_from is None:
         updated = replace(updated, ledger_from=log.index)
-    elif not event.has_ledger and log.level >= RECEIPTS_LEVEL and log.guarantees.get(event.name) is Guarantee.FENCED:
+    elif not event.has_ledger and log.guarantees.get(event.name) is Guarantee.FENCED:
         updated = replace(updated, ledger_from=None)
     return [] if updated == record else [Store(key, updated)]
 
@@ -210,7 +207,7 @@ def _operator_accepts(log: LogState, event: OperatorAccepts) -> list[Action]:
 
 
 def sources_with_lost_rows(log: LogState, name: str) -> list[str]:
-    """Those of one name, or all. Losses that are accepted count too, because their ids stay refused."""
+    """The sources with lost rows: all, or only ``name``. Accepted losses count too, since their ids stay refused."""
     return sorted({each.name for each in log.losses.by_id[Lost.ROW].values() if name in ("", each.name)})
 
 

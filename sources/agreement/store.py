@@ -11,20 +11,16 @@ from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from itertools import takewhile
 
-from msgspec.structs import replace
-
 from ...api.handlers.levels import FeatureLevels
 from ...api.losses import DisagreementStatus
 from ...base.errors import NotLeader
-from ...base.levels import RECEIPTS_LEVEL, STAMPS_LEVEL
 from ...leases.state.machine import CoordinationMachine
 from ...outbox.dispatch.proposing import CallbackSink, propose
 from ...outbox.dispatch.sources import Dispatching, Leadership
-from ...outbox.state.codec import Losses, OutboxEntry, Tick
+from ...outbox.state.codec import Losses, OutboxEntry
 from ...outbox.state.command_state import CommandState
 from ...outbox.state.machine import OutboxMachine
 from ...raft.core.entry import EntryKind
-from ...raft.core.level import LevelTooLow
 from ...raft.node.apply.cluster import encode_change
 from ...raft.node.apply.counterparts import Counterpart, SetCounterpart
 from ...raft.node.loop import RaftLoop
@@ -33,8 +29,6 @@ from ..table import Owner
 from .events import RELEASE_KEY, Action, Event, LogState, Store, source_key
 from .messages import Messages
 from .step import in_force, step
-
-LEVEL_POLL_S = 0.05
 
 
 class CounterpartStore:
@@ -59,9 +53,7 @@ class CounterpartStore:
         self.repairs = 0
         """How often an operator has accepted or redone something here. Each time, the relays compare again."""
         self._proposed: dict[str, SetCounterpart] = {}
-        """The latest entry of this node for each key. In its term, the next entry builds on it."""
-        self._local: dict[str, Counterpart] = {}
-        """Below feature level 5 the log can hold no records, so this process keeps what it has found."""
+        """The entry last proposed here for each key. In its term, the next one builds on it even if unapplied."""
 
     def redefine(self, names: Collection[str]) -> None:
         self.defined = names
@@ -69,18 +61,9 @@ class CounterpartStore:
 
     # -- reading ----------------------------------------------------------------------------------
 
-    def level_is_rising(self) -> bool:
-        """Ask for feature level 5, which a new cluster gets by itself. Returns whether it is worth waiting for."""
-        try:
-            self.levels.require("recording sources", STAMPS_LEVEL)
-        except (NotLeader, LevelTooLow) as error:
-            return isinstance(error, NotLeader)
-        return False
-
     @property
     def applied(self) -> dict[str, Counterpart]:
-        stored = self.loop.applier.cluster.counterparts
-        return self._local | stored if self._local else stored
+        return self.loop.applier.cluster.counterparts
 
     def latest(self, key: str) -> Counterpart:
         """The record as it will be once this leader's entries are applied."""
@@ -95,7 +78,6 @@ class CounterpartStore:
         records = self.applied if committed else self.applied | proposed
         return LogState(
             owner,
-            self.levels.level,
             self.loop.applier.last_applied,
             self.effects.now_ns(),
             {key: in_force(each, owner.incarnation) for key, each in records.items()},
@@ -168,30 +150,20 @@ class CounterpartStore:
         assert not (stores and losses)
 
         def applied() -> None:
-            if self.levels.level < STAMPS_LEVEL and not tenure.authority.revoked:
-                self._local |= {each.key: each.record for each in stores}
             ended(not tenure.authority.revoked)
 
         if tenure.authority.revoked or not (stores or losses):
             applied()
-        elif losses or self.levels.level < STAMPS_LEVEL:
-            propose(self.loop, *(losses or [Tick()]), applied=applied, failed=partial(ended, False))
+        elif losses:
+            propose(self.loop, *losses, applied=applied, failed=partial(ended, False))
         else:
-            entries = [SetCounterpart(each.key, tenure.token.term, self._storable(each), by, note) for each in stores]
+            entries = [SetCounterpart(each.key, tenure.token.term, each.record, by, note) for each in stores]
             self._proposed |= {each.key: each for each in entries}
             append = self.loop.propose_deferred if deferred else self.loop.propose_internal
             sink, is_last = CallbackSink(applied, partial(ended, False)), [each is entries[-1] for each in entries]
             append(EntryKind.CLUSTER, list(map(encode_change, entries)), sink, is_last)
 
     def _is_stored(self, store: Store) -> bool:
-        if self.levels.level >= STAMPS_LEVEL and self.loop.applier.cluster.counterparts.get(store.key) != store.record:
+        if self.applied.get(store.key) != store.record:
             return False
         return not store.proves_leadership and self.latest(store.key) == store.record
-
-    def _storable(self, store: Store) -> Counterpart:
-        """Nodes of 0.5.0 would drop the facts of a disagreement, so at their feature level it is stored in words."""
-        if self.levels.level >= RECEIPTS_LEVEL or not store.record.disagreements:
-            return store.record
-        words = partial(self.messages().disagreement, store.key)
-        found = (each if each.message else each.in_words(*words(each)) for each in store.record.disagreements)
-        return replace(store.record, disagreements=tuple(found))

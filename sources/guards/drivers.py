@@ -96,7 +96,7 @@ def _postgres(token: ScopeToken, database: Database) -> Steps[None]:
         raise Unsupported("cannot use this driver for SQLite")
     if not (yield scripts.POSTGRES_INSTALLED, ()):
         yield scripts.POSTGRES, ()
-    text = "convert_from(decode(?, 'hex'), 'UTF8')"  # The connection's encoding may lack a character of the scope.
+    text = "convert_from(decode(?, 'hex'), 'UTF8')"  # Hex avoids characters that the connection's encoding lacks.
     fields = [each.encode().hex() for each in token_fields(token)]
     yield f"SELECT fencepost_scopes.guard({text}, {text}, {text})", fields
 
@@ -107,7 +107,7 @@ def _redis_commands(pipeline: Any, token: ScopeToken) -> Iterator[tuple[Any, ...
         raise ConfigurationError("the guard starts the transaction: call it instead of multi(), before any write")
     key = f"fencepost:scope:{{{token.scope}}}"
     check = ("EVAL", scripts.REDIS, 1, key, token.cluster, str(token))
-    yield check  # Raising the fence after WATCH would abort this transaction.
+    yield check  # Raise the fence before WATCH, because raising it afterwards would abort this transaction.
     yield "WATCH", key
     yield check  # Check again: a newer holder may have raised the fence just before WATCH.
     pipeline.multi()
@@ -121,7 +121,7 @@ def _translating(token: ScopeToken) -> Iterator[None]:
     except Unsupported as error:
         raise TypeError(f"{error}; guard() and guard_async() also take a Redis pipeline") from None
     except Exception as error:
-        message = str(error).partition("\n")[0]  # Further lines may quote the script.
+        message = str(error).partition("\n")[0]  # Use only the first line, because others may quote the script.
         if found := scripts.REFUSAL.search(message):
             check_scope(token, (found[3], found[1], found[2]))
         if scripts.AUTOCOMMIT in message:

@@ -21,6 +21,7 @@ __version__ = "0.8.0"
 
 _NAMES_BY_MODULE = {
     ".api.commands": ["CommandDecision", "CommandDetail", "CommandSummary", "FollowUpLink", "Transition"],
+    ".api.hold": ["Released"],
     ".api.members": ["Member", "Membership"],
     ".api.records": ["LogInfo"],
     ".api.status": ["Status"],
@@ -79,12 +80,10 @@ _NAMES_BY_MODULE = {
     ".outbox.handlers": ["ClaimContext", "EffectContext", "Permanent", "Retryable"],
     ".outbox.requests": ["Answer", "AnswerStatus", "Wait"],
     ".outbox.resource": [
-        "Answered",
         "Attempt",
         "AttemptOutcome",
         "AttemptStatus",
         "Fence",
-        "Found",
         "Guarantee",
         "QueryResult",
         "QueryStatus",
@@ -106,7 +105,7 @@ _NAMES_BY_MODULE = {
     ".server.config.settings": ["TlsSettings"],
     ".server.calls.enqueued_commands": ["EnqueuedCommand"],
     ".api.proposals.codec": ["Codec"],
-    ".api.proposals.envelope": ["ProposalRetention", "Retention"],
+    ".api.proposals.envelope": ["ProposalRetention"],
     ".embedded.log.log": ["Log"],
     ".embedded.node": ["Node"],
     ".machines.protocols": ["ApplyContext", "DiskStateMachine", "StateMachine"],

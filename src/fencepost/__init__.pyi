@@ -8,6 +8,7 @@ from .api.commands import (
     FollowUpLink as FollowUpLink,
     Transition as Transition,
 )
+from .api.hold import Released as Released
 from .api.members import Member as Member, Membership as Membership
 from .api.records import LogInfo as LogInfo
 from .api.status import Status as Status
@@ -73,12 +74,10 @@ from .outbox.handlers import (
 )
 from .outbox.requests import Answer as Answer, AnswerStatus as AnswerStatus, Wait as Wait
 from .outbox.resource import (
-    Answered as Answered,
     Attempt as Attempt,
     AttemptOutcome as AttemptOutcome,
     AttemptStatus as AttemptStatus,
     Fence as Fence,
-    Found as Found,
     Guarantee as Guarantee,
     QueryResult as QueryResult,
     QueryStatus as QueryStatus,
@@ -106,7 +105,7 @@ from .application.worker.app import Worker as Worker
 from .server.config.settings import TlsSettings as TlsSettings
 from .server.calls.enqueued_commands import EnqueuedCommand as EnqueuedCommand
 from .api.proposals.codec import Codec as Codec
-from .api.proposals.envelope import ProposalRetention as ProposalRetention, Retention as Retention
+from .api.proposals.envelope import ProposalRetention as ProposalRetention
 from .embedded.log.log import Log as Log
 from .embedded.node import Node as Node
 from .machines.protocols import (

@@ -2,7 +2,7 @@
 
 Entries that only the lost nodes had are gone, and all of this node's entries are kept, even uncommitted ones, so an
 operator must decide. The new incarnation makes nodes reject survivors of the old cluster, and resources reject their
-tokens.
+tokens. The recovered cluster is held, because its log may lack cancellations.
 
 Each step is durable before the next, and a rerun after a crash skips completed steps:
 
@@ -42,7 +42,7 @@ from ..statefiles import decode_state, read_optional, write_state
 _log = get_logger("fencepost.storage")
 
 _HOLD_VERSION = 2
-"""The format of a plan with a hold. Older releases refuse it, because they would complete it without the hold."""
+"""Releases without holds refuse a plan of this format, because they would complete it without the hold."""
 
 
 class RecoveryPlan(NamedTuple):
@@ -62,8 +62,11 @@ class RecoveryPlan(NamedTuple):
     """The configuration before the recovery."""
     resumed: bool
     """An earlier run was interrupted; this one completes it."""
-    hold: bool = False
-    """Whether the recovered cluster is held. A cluster that is held already stays so, and a drill stays a drill."""
+
+    @property
+    def hold(self) -> bool:
+        """Whether the recovered cluster is held. Only a drill is not, because it stays a drill."""
+        return not is_drill(self.identity.origin)
 
 
 class Recovering(NamedTuple):
@@ -72,14 +75,10 @@ class Recovering(NamedTuple):
     incarnation: int
     entry: Entry
     """The configuration entry to append."""
-    hold: bool = False
 
     def write(self, disk: Disk, root: Path) -> None:
-        body = {"incarnation": self.incarnation, "entry": list(astuple(self.entry))}
-        if self.hold:
-            write_state(disk, root / RECOVERING, RECOVERING, {**body, "hold": True}, _HOLD_VERSION)
-        else:
-            write_state(disk, root / RECOVERING, RECOVERING, body)
+        body = {"incarnation": self.incarnation, "entry": list(astuple(self.entry)), "hold": True}
+        write_state(disk, root / RECOVERING, RECOVERING, body, _HOLD_VERSION)
 
     @classmethod
     def read(cls, disk: Disk, root: Path) -> Recovering | None:
@@ -90,7 +89,7 @@ class Recovering(NamedTuple):
         try:
             entry = Entry(*body["entry"])
             decode_configuration(entry.data)
-            return cls(int(body["incarnation"]), entry, bool(body.get("hold")))
+            return cls(int(body["incarnation"]), entry)
         except (KeyError, TypeError, ValueError) as error:
             raise corrupt_file(path, f"a field is missing or has the wrong type ({error})") from error
 
@@ -103,9 +102,7 @@ def recovered_configuration(node_id: str, learners: Mapping[str, str], retired: 
     return Configuration((node_id,), learners=tuple(sorted(others)), retired=kept, addresses=addresses)
 
 
-def preview_recovery(
-    path: str | os.PathLike[str], disk: Disk | None = None, *, incarnation: int = 0, hold: bool = False
-) -> RecoveryPlan:
+def preview_recovery(path: str | os.PathLike[str], disk: Disk | None = None, *, incarnation: int = 0) -> RecoveryPlan:
     """Preview :func:`force_recovery` without locking or writing.
 
     Raises ConfigurationError for an ``incarnation`` that is not higher, DirectoryMismatch, StorageCorrupt,
@@ -127,10 +124,8 @@ def preview_recovery(
     raised = underway.incarnation if underway else incarnation or identity.incarnation + 1
     if underway is None and raised <= identity.incarnation:
         raise ConfigurationError(f"incarnation {raised} is not above that of the directory, {identity.incarnation}")
-    hold = (hold or identity.is_held or bool(underway and underway.hold)) and not is_drill(identity.origin)
-    return RecoveryPlan(
-        identity, raised, log.hard_state, commit_index, *last, configuration, resumed=underway is not None, hold=hold
-    )
+    resumed = underway is not None
+    return RecoveryPlan(identity, raised, log.hard_state, commit_index, *last, configuration, resumed=resumed)
 
 
 def _superseded(log: Recovered, snapshot: Snapshot) -> bool:
@@ -156,7 +151,6 @@ def force_recovery(
     configure: Callable[[RecoveryPlan], Configuration],
     *,
     incarnation: int = 0,
-    hold: bool = False,
     disk: Disk | None = None,
     entropy: Callable[[int], bytes] = os.urandom,
 ) -> RecoveryPlan:
@@ -180,7 +174,7 @@ def force_recovery(
         reserve_bytes=0,  # The node creates the reserve file at its next start.
     )
     try:
-        plan = preview_recovery(root, disk, incarnation=incarnation, hold=hold)
+        plan = preview_recovery(root, disk, incarnation=incarnation)
         underway = Recovering.read(disk, root)
         if underway is None:
             underway = _begin(directory, plan, configure(plan))
@@ -188,7 +182,7 @@ def force_recovery(
             _append(directory, underway.entry)
             write_state(disk, root / INSTANCES, INSTANCES, {})
         voters = decode_configuration(underway.entry.data).voters
-        origin = DRILL_ORIGIN if is_drill(identity.origin) else HOLD_ORIGIN if plan.hold else ""
+        origin = HOLD_ORIGIN if plan.hold else DRILL_ORIGIN
         origin += f"{RECOVERY_ORIGIN}{identity.node_id}/{identity.instance_id} at index {underway.entry.index}"
         raised = identity._replace(incarnation=underway.incarnation, voters=voters, origin=origin)
         write_identity(disk, root / IDENTITY, raised._replace(excluded="", released=False))
@@ -204,7 +198,7 @@ def _begin(directory: DataDirectory, plan: RecoveryPlan, configuration: Configur
     time_ns = plan.last_time_ns  # One machine's clock must not move cluster time.
     data = encode_configuration(configuration)
     entry = Entry(plan.last_index + 1, term, int(EntryKind.CONFIGURATION), time_ns, data)
-    underway = Recovering(plan.incarnation, entry, plan.hold)
+    underway = Recovering(plan.incarnation, entry)
     underway.write(directory.disk, directory.path)
     return underway
 

@@ -7,7 +7,8 @@ The directory records which backup it comes from, so nodes that were given diffe
 For crash safety the identity file is renamed last, after the snapshot has been written and read back. Until then the
 directory holds ``identity.restoring``: no node starts on it, and the next restore starts over.
 
-The new log is empty and continues after the snapshot, in its term and with no vote.
+The new log is empty and continues after the snapshot, in its term and with no vote. It lacks the cancellations that
+came later, so the cluster is held, unless it is a drill.
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ from ...base.drills import DRILL_ORIGIN
 from ...base.errors import ConfigurationError, DirectoryOccupied
 from ...base.holds import HOLD_ORIGIN
 from ...base.logs import get_logger
+from ...base.private_files import FOLDER_MODE
 from ...raft.core.configuration import Configuration, ConfigurationInvalid, check_configuration, leave_joint
 from ...raft.core.entry import Snapshot
 from ..directory.formatting import (
@@ -120,7 +122,6 @@ def restore_directory(
     incarnation: int,
     read_state: Callable[[Iterator[bytes]], object],
     drill: bool = False,
-    hold: bool = False,
     disk: Disk | None = None,
     entropy: Callable[[int], bytes] = os.urandom,
 ) -> Restored:
@@ -144,7 +145,7 @@ def restore_directory(
             cluster_id=file.label.cluster_id,
             incarnation=incarnation,
             node_id=node_id,
-            origin=(DRILL_ORIGIN if drill else HOLD_ORIGIN if hold else "") + _origin(file.label),
+            origin=(DRILL_ORIGIN if drill else HOLD_ORIGIN) + _origin(file.label),
             read_state=read_state,
             source=file.path,
         )
@@ -181,7 +182,7 @@ class NewDirectory(ExitStack):
         self._claim()
         with disk_errors("making", self._root / WORK):
             if not is_directory(self.disk, self._root / WORK):
-                (self._root / WORK).mkdir(0o700)
+                (self._root / WORK).mkdir(FOLDER_MODE)
         return self._root / WORK
 
     def _remove_work(self) -> None:

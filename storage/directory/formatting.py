@@ -156,13 +156,13 @@ def refuse_unfinished(disk: Disk, root: Path) -> None:
     if RECOVERING in names:
         raise DirectoryUnfinished(
             f"a forced recovery of {root} was interrupted",
-            next_step=f"run it again to resume:  fencepost cluster recover --unsafe --data-dir {root} --hold",
+            next_step=f"run it again to resume:  fencepost cluster recover --unsafe --data-dir {root}",
         )
     if RESTORING in names and IDENTITY not in names:
         raise DirectoryUnfinished(
             f"a restore into {root} was interrupted",
             next_step="if it was an import, repeat that; otherwise "
-            f"run it again with the same options:  fencepost snapshot restore FILE {root} --hold",
+            f"run it again with the same options:  fencepost snapshot restore FILE {root}",
         )
 
 

@@ -302,6 +302,13 @@ class NodeProcesses:
 
         return await self._wait(look, within_s, "a leader with every resource active")
 
+    async def release(self, *, within_s: float = 60.0) -> Status:
+        """End the hold that follows a restore or forced recovery, and then do as :meth:`ready` does."""
+        await self.leader(within_s=within_s)
+        async with self.client() as client:
+            await client.release_cluster(timeout_s=within_s)
+        return await self.ready(within_s=within_s)
+
     async def caught_up(self, index: int, *nodes: str, within_s: float = 30.0) -> None:
         """Wait until these nodes, or all, have applied everything up to ``index``."""
 

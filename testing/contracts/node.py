@@ -22,7 +22,7 @@ from ...application.definitions import python_effect
 from ...application.effects import Effect
 from ...base.errors import DuplicateGeneration, FencepostError, Outcome, StaleLeader, WrongCluster
 from ...base.token import FencingToken
-from ...outbox.resource import Attempt, AttemptStatus, Found, Guarantee, Resource, is_queryable
+from ...outbox.resource import Attempt, AttemptStatus, Guarantee, QueryStatus, Resource, is_queryable
 from ...resources.python.adapter import Handler, PythonEffect, PythonResource
 from ...resources.python.around import AroundHook
 from .steps import Ended, Stepper
@@ -54,7 +54,7 @@ class Reply(NamedTuple):
         return f"{self.status} ({self.why})" if self.why else f"{self.status}"
 
 
-_FOUND = {Found.APPLIED: Status.DONE, Found.NOT_APPLIED: Status.FAILED, Found.UNKNOWN: Status.UNKNOWN}
+_FOUND = {QueryStatus.APPLIED: Status.DONE, QueryStatus.NOT_APPLIED: Status.FAILED, QueryStatus.UNKNOWN: Status.UNKNOWN}
 
 _STATUSES = {
     AttemptStatus.SUCCEEDED: Status.DONE,

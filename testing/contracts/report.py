@@ -38,7 +38,7 @@ class CellReport:
     """One sentence per violation."""
     reproduce: str = ""
     """Python code that runs only this scenario; empty unless the guarantee was violated."""
-    rather: Guarantee | None = None
+    fallback: Guarantee | None = None
     """The strongest guarantee that held in this scenario. Set only if the scenario violated the declared guarantee."""
     note: str = ""
     """A remark for the report: why the scenario was skipped, or at how many lines of the handler the fault was
@@ -51,24 +51,13 @@ class CellReport:
         """The verdict that this scenario would have if ``guarantee`` had been declared."""
         return dict(self.verdicts)[guarantee]
 
-    by = verdict_for
-    """The earlier name of :meth:`verdict_for`."""
-
-    @property
-    def fallback(self) -> Guarantee | None:
-        """The strongest guarantee that held in this scenario, if the scenario violated the declared guarantee.
-
-        None if the declared guarantee was not violated, or if no guarantee held. Returns the field ``rather``.
-        """
-        return self.rather
-
     def lines(self) -> list[str]:
         """Format this scenario's result as lines of text."""
         found = [f"{self.verdict:<12}  {self.title}" + (f"  ({self.note})" if self.note else "")]
         found += [f"{'':14}seen: {sentence}" for sentence in self.seen]
         if self.reproduce:
-            rather = f"{self.rather}" if self.rather else "nothing, not even naked"
-            found += [f"{'':14}reproduce: {self.reproduce}", f"{'':14}this would be: {rather}"]
+            fallback = f"{self.fallback}" if self.fallback else "nothing, not even naked"
+            found += [f"{'':14}reproduce: {self.reproduce}", f"{'':14}this would be: {fallback}"]
         return found
 
 
@@ -79,7 +68,7 @@ class Report:
     subject: str
     declared: Guarantee
     cells: tuple[CellReport, ...]
-    cells_of_all: int = 0
+    total_cells: int = 0
     """How many scenarios a full run has. Set only if the run was limited to some scenarios with the argument ``only``;
     otherwise 0.
     """
@@ -104,14 +93,6 @@ class Report:
         """The strongest guarantee that no scenario violated, even if some of its scenarios could not be tested."""
         return self._strongest(Verdict.VIOLATED)
 
-    standing = not_refuted
-    """The earlier name of ``not_refuted``."""
-
-    @property
-    def total_cells(self) -> int:
-        """How many scenarios a full run has, or 0 if this run was a full one. Returns the field ``cells_of_all``."""
-        return self.cells_of_all
-
     def cell(self, name: str) -> CellReport:
         """The result of the scenario with this name. Raises :class:`KeyError` if that scenario was not run."""
         for cell in self.cells:
@@ -135,7 +116,7 @@ class Report:
         lines = [f"{self.subject}: {self.declared} was declared"]
         for cell in self.cells:
             lines += cell.lines()
-        part = f" by these {len(self.cells)} of {self.cells_of_all} cells" if self.cells_of_all else ""
+        part = f" by these {len(self.cells)} of {self.total_cells} cells" if self.total_cells else ""
         lines.append(f"the strongest guarantee that was shown{part}: {self.shown or 'none, not even naked'}")
         if self.not_refuted is not self.shown and self.not_refuted is not None:
             lacking = [c.title for c in self.cells if c.verdict_for(self.not_refuted) is Verdict.NOT_SHOWN]

@@ -113,7 +113,7 @@ def _report(
         verdict,
         seen=seen,
         reproduce=f'{call}, only=["{cell.name}{place}"])',
-        rather=next((each for each, found in verdicts if found not in (Verdict.VIOLATED, Verdict.NOT_SHOWN)), None),
+        fallback=next((each for each, found in verdicts if found not in (Verdict.VIOLATED, Verdict.NOT_SHOWN)), None),
         note=findings.note,
         verdicts=verdicts,
     )

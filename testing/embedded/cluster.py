@@ -14,10 +14,11 @@ from pathlib import Path
 from typing import Any, Generic, Self, TypeVar, overload
 
 from ...api.proposals.codec import Codec
-from ...api.proposals.envelope import Retention
+from ...api.proposals.envelope import ProposalRetention
 from ...application.outbox import Outbox
 from ...base.errors import ConfigurationError, NoLeader, NotLeader, OutcomeUnknown, TransferRefused
 from ...client.api import Client
+from ...embedded.log.log import Log
 from ...embedded.node import DEFAULT_RETENTION, Node
 from ...embedded.settings import NodeSettings
 from ...machines.protocols import AnyMachine
@@ -31,7 +32,7 @@ from .network import HOST, Network, NodeResolver
 from .simulator import running_simulator
 
 M = TypeVar("M")
-S = TypeVar("S", bound=AnyMachine[Any, Any])
+S = TypeVar("S", bound=AnyMachine[Any, Any] | Log[Any])
 
 POLL_S = 0.01
 WAIT_S = 30.0
@@ -73,7 +74,7 @@ class Cluster(Generic[M]):
         outbox: Callable[[], Outbox] | Outbox | None = None,
         commands: Codec[Any] | None = None,
         results: Codec[Any] | None = None,
-        retention: Retention = DEFAULT_RETENTION,
+        retention: ProposalRetention = DEFAULT_RETENTION,
         lease_reads: bool = False,
         on_error: str | None = None,
         hold_version: bool = False,
@@ -128,10 +129,20 @@ class Cluster(Generic[M]):
     async def __aenter__(self) -> Self:
         try:
             await self.start()
+            await self._founded()
         except BaseException:
             await self.close()
             raise
         return self
+
+    async def _founded(self) -> None:
+        """Wait until a first election has begun. It needs every voter, so a test could not stop one before that."""
+        loop = asyncio.get_running_loop()
+        deadline, servers = loop.time() + WAIT_S, [node._started.server for node in self.nodes.values()]
+        while len(servers) > 1 and any(each.raft.is_founding for each in servers):
+            if loop.time() >= deadline:
+                return
+            await asyncio.sleep(POLL_S)
 
     async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         nodes = list(self.nodes.values())

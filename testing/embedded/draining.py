@@ -83,7 +83,7 @@ class Drain:
             waits = command.state is CommandState.RETRY_WAIT
             if command.not_before_ns > effects.now_ns():
                 self._note_due(command.not_before_ns)
-            elif (waits and attempts >= self._attempts) or self._stays_in_doubt(command):
+            elif (waits and attempts >= self._attempts) or self._stays_in_doubt(command) or self._is_blocked(command):
                 self._stuck.append(command)
             else:
                 self._busy.append(command)
@@ -93,6 +93,11 @@ class Drain:
         for command in waiting:
             with suppress(FencepostError):  # The command may have moved on.
                 await self._node.connection.ask(RetryCommand(id=command.operation_id))
+
+    def _is_blocked(self, command: CommandRecord) -> bool:
+        tenure = self._server.effects.acting
+        session = tenure.session(command.resource) if tenure else None
+        return session is not None and session.dispatcher.queue.dead_ahead(command) is not None
 
     def _stays_in_doubt(self, command: CommandRecord) -> bool:
         tenure = self._server.effects.acting

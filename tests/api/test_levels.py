@@ -5,11 +5,12 @@ from __future__ import annotations
 import pytest
 from msgspec import structs
 
+from fencepost.base.errors import HandshakeRefused
 from fencepost.jepsen.sim import node as sim_node
 from fencepost.jepsen.sim.net import transport as sim_transport
 from fencepost.raft.core import level as level_module
 from fencepost.raft.core.entry import Entry, EntryKind
-from fencepost.raft.core.level import FIRST_VERSIONS, SUPPORTED_LEVEL, LevelUnsupported
+from fencepost.raft.core.level import FIRST_VERSIONS, FLOOR_LEVEL, SUPPORTED_LEVEL, LevelUnsupported
 from fencepost.raft.node.apply.cluster import RaiseLevel, encode_change, level_entry
 from fencepost.raft.node.apply.machines import Applier
 from fencepost.raft.node.apply.plain_log import PlainLog
@@ -17,7 +18,10 @@ from fencepost.raft.node.snapshot_format import decode_snapshot, encode_snapshot
 from fencepost.server.ports import Settings
 from fencepost.storage.directory.identity import DataDirectory
 from fencepost.transport.peers import identities
+from fencepost.transport.wire.codec import Welcome
+from fencepost.transport.wire.handshake import CLIENT_VERSION, check_welcome_to_client
 
+from ..floor import without_floor
 from ..raft.node.snapshots_helpers import SMALL, work
 from ..world import World
 from .members_helpers import add
@@ -48,6 +52,11 @@ def announced(monkeypatch):
     return fields
 
 
+@pytest.fixture(autouse=True)
+def voter_may_miss_the_founding(majority_founds):
+    """That still happens if the first candidate dies, and its successor has never met it."""
+
+
 def without_n3():
     world = World()
     world.voters = ("n1", "n2")
@@ -69,36 +78,54 @@ def test_new_cluster_records_its_feature_level_in_its_first_log_entry(initial_le
         assert levels(world) == {node.directory.level for node in world.up()} == {SUPPORTED_LEVEL}
 
 
-@pytest.mark.parametrize("cause", ["the last node appears", "a feature needs it"])
-def test_feature_level_of_a_new_cluster_rises_even_after_restarts_if_no_level_is_configured(initial_level, cause):
-    initial_level(0)
-    with without_n3() as world:
-        world.active_leader()
-        for name in world.voters:
-            world.crash(name)
-            world.start(name)
+@pytest.mark.parametrize(("configured", "make"), [(1, World), (0, without_n3)])
+def test_new_cluster_starts_at_the_floor_if_it_asks_for_less_or_a_voter_is_unknown(initial_level, configured, make):
+    initial_level(configured)
+    with make() as world:
+        assert world.leader().applier.cluster.state.level_index == 1
+        assert levels(world) == {FLOOR_LEVEL}
+
+
+@pytest.mark.parametrize("level", range(1, FLOOR_LEVEL))
+def test_leader_raises_an_older_cluster_to_the_floor_just_before_its_no_op(initial_level, level):
+    initial_level(level)
+    with World() as world:
+        with without_floor():
+            first = world.active_leader()
+            assert levels(world) == {level}
+        world.kill(first.name)  # The raise needs only a majority, unlike ``cluster upgrade``.
         leader = world.active_leader()
-        assert levels(world) == {1}
-        if cause == "a feature needs it":
-            # The request raises the level. A client would retry.
-            assert world.error(leader, "cert.revoke", serial="1").code == "NOT_LEADER"
-        else:
-            world.start("n3")
-        assert levels(world) == {SUPPORTED_LEVEL}
+        assert levels(world) == {node.directory.level for node in world.up()} == {FLOOR_LEVEL}
+        assert leader.applier.cluster.state.level_index == leader.raft.term_start_index - 1
+        world.start(first.name)
+        world.settle_log()
+        raft = world.lead(first.name).raft
+        assert raft.log.term_at(raft.term_start_index - 1) < raft.current_term
+        assert levels(world) == {FLOOR_LEVEL}
 
 
-def test_level_of_a_new_cluster_rises_no_higher_than_every_voter_supports(initial_level, announced):
-    initial_level(0)
-    announced["n3"] = {"supported_level": 2}
+def test_node_older_than_the_previous_release_is_refused_and_stops_nobody(announced):
+    announced["n3"] = {"supported_level": FLOOR_LEVEL - 1}
     with without_n3() as world:
-        world.leader()
-        world.start("n3")
-        assert levels(world) == {2}
+        leader = world.active_leader()
+        old = world.start("n3")
+        world.advance(2)
+        assert (old.raft.current_term, old.raft.log.last_index) == (0, 0)
+        assert "runs a release before 0.8.0" in world.reply(leader, "status")["peers"]["n3"]["last_error"]
+        assert not any(node.loop.failed.done() for node in world.up())
+
+
+def test_client_refuses_a_node_older_than_the_previous_release():
+    welcome = Welcome(CLIENT_VERSION, "c", 1, "n1", "i", "n1:1", supported_level=FLOOR_LEVEL)
+    check_welcome_to_client("c", welcome)
+    with pytest.raises(HandshakeRefused, match="node n1 runs a release before") as refused:
+        check_welcome_to_client("c", structs.replace(welcome, supported_level=FLOOR_LEVEL - 1))
+    assert "upgrade every node to 0.8.0 first" in refused.value.next_step
 
 
 @pytest.mark.requirement(109)
 def test_feature_level_and_membership_never_change_at_the_same_time(initial_level):
-    initial_level(1)
+    initial_level(FLOOR_LEVEL)
     calls = [("cluster.upgrade", {}), ("member.add", {"node": "n4", "address": "n4:1"})]
     for (first, second), reason in ((calls, "being raised"), (calls[::-1], "a membership change is in progress")):
         with World() as world:
@@ -113,14 +140,12 @@ def test_feature_level_and_membership_never_change_at_the_same_time(initial_leve
 @pytest.mark.requirement(109)
 def test_feature_level_rises_only_on_request_if_the_cluster_had_a_member_of_an_older_release(initial_level, announced):
     initial_level(0)
-    announced["n3"] = {"supported_level": 1}
+    announced["n3"] = {"supported_level": FLOOR_LEVEL}
     with without_n3() as world:
         leader = world.leader()
         world.start("n3")
-        assert levels(world) == {1}
-        assert "n3 supports only level 1" in world.error(leader, "cluster.upgrade").message
-        error = world.error(leader, "cert.revoke", serial="1")
-        assert (error.code, "fencepost cluster upgrade" in error.next_step) == ("LEVEL_TOO_LOW", True)
+        assert levels(world) == {FLOOR_LEVEL}
+        assert f"n3 supports only level {FLOOR_LEVEL}" in world.error(leader, "cluster.upgrade").message
         world.crash("n3")
         del announced["n3"]
         world.start("n3")
@@ -128,27 +153,16 @@ def test_feature_level_rises_only_on_request_if_the_cluster_had_a_member_of_an_o
         add(world, leader, "n4")
         leader = world.lead("n4")
         world.reply(leader, "cluster.upgrade", dry_run=True)
-        assert levels(world) == {1}
-        assert world.reply(leader, "cluster.upgrade") == {"previous_level": 1, "feature_level": SUPPORTED_LEVEL}
+        assert levels(world) == {FLOOR_LEVEL}
+        assert world.reply(leader, "cluster.upgrade") == {
+            "previous_level": FLOOR_LEVEL,
+            "feature_level": SUPPORTED_LEVEL,
+        }
         assert levels(world) == {SUPPORTED_LEVEL}
 
 
-@pytest.mark.parametrize("configured", [0, 2])
-def test_voter_that_first_starts_in_an_established_cluster_does_not_raise_the_level(initial_level, configured):
-    initial_level(1)
-    with without_n3() as world:
-        world.active_leader()
-        initial_level(configured)
-        for name in world.voters:
-            world.crash(name)
-            world.start(name)
-        world.start("n3")
-        assert world.lead("n3").name == "n3"
-        assert levels(world) == {1}
-
-
 def test_a_learner_that_is_down_prevents_the_upgrade(initial_level):
-    initial_level(1)
+    initial_level(FLOOR_LEVEL)
     with World() as world:
         leader = world.leader()
         world.join("n4")
@@ -174,7 +188,7 @@ def test_a_level_that_arrives_in_a_snapshot_is_recorded_at_once():
 
 
 def test_old_node_cannot_be_added_after_the_level_was_raised(announced):
-    announced["n4"] = {"supported_level": 1}
+    announced["n4"] = {"supported_level": FLOOR_LEVEL}
     with World() as world:
         leader = world.leader()
         old = world.join("n4")

@@ -10,7 +10,7 @@ from fencepost.api.handlers.cancel_finisher import PATIENCE_S
 from fencepost.api.handlers.joint_call import BYTES_PER_ENTRY, COMMANDS_PER_ENTRY, WAITING_MAX
 from fencepost.api.many import IDS_MAX, RANGES_MAX, SELECTIONS_MAX, bounds_of
 from fencepost.outbox.dispatch.choosing.queue import EXAMINED_MAX
-from fencepost.outbox.dispatch.policy import RetryPolicy
+from fencepost.outbox.dispatch.policy import DispatchPolicy, OnDead, RetryPolicy
 from fencepost.outbox.requests import SubmitRequest, Wait
 from fencepost.outbox.resource import Guarantee
 from fencepost.outbox.state.codec import Command, encode
@@ -20,6 +20,7 @@ from ..outbox.dispatch.operator_requests_helpers import executed, failing, unans
 from ..world import ONE, OPTIONS, ResourceSpec, World
 
 ONCE = RetryPolicy(max_attempts=1)
+GOES_ON = DispatchPolicy(on_dead=OnDead.CONTINUE)
 
 
 def waiting(world, count, prefix="p", **options):
@@ -225,7 +226,7 @@ def dead_letters(world, names):
 
 
 def test_redrives_get_ascending_positions_and_end_at_the_first_refusal():
-    with World(ResourceSpec(effects=failing(dict.fromkeys("abcd", 1)), policy=ONCE)) as world:
+    with World(ResourceSpec(effects=failing(dict.fromkeys("abcd", 1)), policy=ONCE, dispatch=GOES_ON)) as world:
         leader = dead_letters(world, "abcd")
         world.reply(leader, "command.discard", id="c")
         reply = world.reply(leader, "command.redrive_many", ids=list("bacd"))
@@ -237,7 +238,8 @@ def test_redrives_get_ascending_positions_and_end_at_the_first_refusal():
 
 @pytest.mark.parametrize("can_tell", [True, False])
 def test_a_redrive_waits_for_the_query_about_an_earlier_command(can_tell):
-    spec = ResourceSpec(effects=failing({"a": 1, "b": 1}), policy=ONCE, queryable=True, dedupes_by_place=True)
+    effects = failing({"a": 1, "b": 1})
+    spec = ResourceSpec(effects=effects, policy=ONCE, dispatch=GOES_ON, queryable=True, dedupes_by_position=True)
     with World(spec) as world:
         unanswered(world, leader := world.active_leader())
         world.reply(leader, "resource.resume", name="ledger")

@@ -287,7 +287,7 @@ def test_a_failed_follow_up_fails_the_strict_check_until_its_remedy_is_followed(
         wait_for_source(single)
         result = shop.cli("check", "health", "--strict")
         assert (result.exit_code, shop.cli("check", "health").exit_code) == (8, 0)
-        assert "the follow-up of 'order-1' has failed: the reference is too long" in result.stdout
+        assert "the follow-up of 'order-1' has failed: withheld" in result.stdout
         assert shop.cli("command", "discard", "order-2").exit_code == 6
         printed = re.search(rf"fencepost (command {remedy.split()[0]} on-end-\w+)", result.stdout)[1].split()
         words = ["command", "discard", "--state", "failed", "--yes"] if "filter" in remedy else printed
@@ -308,7 +308,7 @@ def test_rows_that_cannot_be_counted_fail_the_strict_check(shop, monkeypatch):
             eventually(lambda: shop.causes() == ["uncounted"])
             result = shop.cli("check", "health", "--strict")
             assert (result.exit_code, shop.cli("check", "health").exit_code) == (8, 0)
-            assert "too many connections" in result.stdout
+            assert "would go unnoticed: OperationalError" in result.stdout
         eventually(lambda: shop.causes() == [])
 
 

@@ -3,15 +3,13 @@
 import asyncio
 
 import pytest
-from msgspec import structs
 from opentelemetry import trace
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
-from fencepost import Command, LevelTooLow, Outbox, Retry, Retryable, SyncClient
+from fencepost import Command, Outbox, Retry, Retryable, SyncClient
 from fencepost.base import tracing
-from fencepost.client.link import ClientLink
 from fencepost.testing import Cluster, effect_context, simulate
 
 pytestmark = pytest.mark.slow
@@ -93,25 +91,8 @@ async def test_each_attempt_is_a_span_in_the_submitters_trace(spans):
     assert first.parent.span_id == second.parent.span_id == checkout.context.span_id
     assert provider.parent.span_id == second.context.span_id
     assert len({each.context.trace_id for each in spans()}) == 1
-    assert (first.status.description, first.attributes["fencepost.outcome"]) == ("not now", "retry")
+    assert (first.status.description, first.attributes["fencepost.outcome"]) == ("withheld", "retry")
     assert (second.status.is_ok, second.attributes["fencepost.attempt"]) == (True, 2)
-
-
-@pytest.mark.parametrize("cause", ["level", "version"])
-async def test_below_level_3_a_trace_is_dropped_and_other_metadata_is_refused(cause, spans, monkeypatch):
-    if cause == "level":
-        monkeypatch.setattr("fencepost.api.handlers.levels.SUPPORTED_LEVEL", 2)
-    else:
-        welcomed = ClientLink._welcomed
-        monkeypatch.setattr(
-            ClientLink, "_welcomed", lambda self, welcome: welcomed(self, structs.replace(welcome, supported_level=1))
-        )
-    outbox, _ = echoing()
-    async with Cluster(1, outbox=lambda: outbox) as cluster, cluster.client() as client:
-        with span("checkout"):
-            assert (await client.submit(Command("a", "shop", "echo"))).result == b"{}"
-            with pytest.raises(LevelTooLow, match="metadata needs feature level 3"):
-                await client.submit(Command("b", "shop", "echo", metadata={"user": "7"}))
 
 
 def test_effect_context_builds_a_handler_context_for_unit_tests():

@@ -79,7 +79,7 @@ def everything(seen: list[Any]) -> tuple[Outbox, dict[str, Any]]:
     async def odd(context: EffectContext, payload: str) -> int:
         return payload if payload != "object" else object()
 
-    @outbox.effect("once", resource="any", payload=str, retry=Retry(max_attempts=1), timeout=0.05)
+    @outbox.effect("once", resource="any", payload=str, retry=Retry(max_attempts=1), timeout_s=0.05)
     async def once(context: EffectContext, payload: str) -> None:
         seen.append(context.attempt)
         await asyncio.Event().wait()
@@ -223,7 +223,7 @@ async def test_errors_report_the_outcome(tmp_path: Path) -> None:
         handle = await outbox.submit(send, Mail("held", 1), id="h")
         await handle.committed()
         with pytest.raises(OutcomeUnknown, match="h may have been executed"):
-            await handle.result(timeout=0.1)
+            await handle.result(timeout_s=0.1)
         post.gate.set()
         assert (await handle.result()).text == "held 1"
         # A payload that cannot be decoded may come from another version of the program. Its command is therefore

@@ -39,8 +39,6 @@ def test_a_command_waits_for_not_before_and_expires_at_its_deadline():
                 await (await outbox.submit(send, MAIL, deadline=datetime(2020, 1, 1, tzinfo=UTC))).result()
             with pytest.raises(CommandInvalid, match="no time zone"):
                 await outbox.submit(send, MAIL, deadline=datetime(2099, 1, 1))
-            with pytest.raises(TypeError, match="not both"):
-                await handle.result(1, timeout_s=1)
             assert len(calls) == 1
 
     simulate(main())

@@ -72,6 +72,7 @@ async def test_resubmitted_command_is_not_shipped_again_after_a_restore(shop, tm
     assert run("snapshot", "restore", str(tmp_path / "backup"), str(shop.data)).exit_code == 0
     shop.result = result
     async with shop.node(), Client([client_address(shop.address)]) as client:
+        await client.release_cluster()
         assert await shop.sell(client) == shipped == ["ch_1", "ch_1"]
 
 
@@ -81,21 +82,21 @@ async def test_held_cluster_lists_a_follow_up_with_its_command(shop, tmp_path):
         await (await shop.outbox.submit(shop.charge, 5, id="renewal", not_before=timedelta(days=1))).committed()
         await client.backup(tmp_path / "backup")
     shutil.rmtree(shop.data)
-    assert run("snapshot", "restore", str(tmp_path / "backup"), str(shop.data), "--hold").exit_code == 0
+    assert run("snapshot", "restore", str(tmp_path / "backup"), str(shop.data)).exit_code == 0
     async with shop.node(), Client([endpoint]) as client:
         await client.cancel("renewal")
         listed = await asyncio.to_thread(run, "cluster", "release", "--dry-run", "--endpoints", endpoint)
     assert "db ship  the follow-up of renewal" in listed.stdout
 
 
-async def test_identical_command_is_shipped_again_after_the_retention(shop):
+async def test_identical_command_is_shipped_again_if_its_id_may_be_reused(shop):
     async def is_forgotten():
         try:
             return not await client.get(follow_up.id)
         except NotFound:
             return True
 
-    async with shop.node(retention_s=3), Client([client_address(shop.address)]) as client:
+    async with shop.node(retention_s=3, reuse_ids_after_s=0), Client([client_address(shop.address)]) as client:
         await shop.sell(client)
         (follow_up,) = (await client.get("charge-1")).follow_ups
         await eventually_async(is_forgotten)

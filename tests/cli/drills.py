@@ -19,13 +19,13 @@ def restored(folder: Path, cluster: Cluster, *options: str) -> Cluster:
 
 
 def held_cluster(folder: Path) -> Cluster:
-    return drill_cluster(folder, "--hold")
+    return drill_cluster(folder, options=())
 
 
-def drill_cluster(folder: Path, option: str = "--drill") -> Cluster:
+def drill_cluster(folder: Path, options: tuple[str, ...] = ("--drill",)) -> Cluster:
     """Its resource ``ledger`` is a copy of that of a cluster which has stopped."""
     folder.mkdir(exist_ok=True)
     with Cluster(folder / "real") as real:
-        drill = restored(folder / "drill", real, option)
+        drill = restored(folder / "drill", real, *options)
     shutil.copy(folder / "real" / "ledger.db", folder / "drill")
     return drill

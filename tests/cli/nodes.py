@@ -10,15 +10,17 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
+import pytest
 import uvloop
 
 from fencepost import Command, FencepostError, Guarantee, PythonEffect, PythonResource, Retryable, SyncClient, Wait
 from fencepost.base.levels import INSTANCES_LEVEL
 from fencepost.outbox.dispatch.definition import Definition
-from fencepost.outbox.dispatch.policy import RetryPolicy
+from fencepost.outbox.dispatch.policy import DispatchPolicy, OnDead, RetryPolicy
 from fencepost.outbox.requests import Answer, AnswerStatus
 from fencepost.outbox.state.codec import REPLACE_HEAD, decode_submission
 from fencepost.outbox.state.replacement import decode_replace
+from fencepost.raft.core.state import RaftState
 from fencepost.server.config.cluster_files import client_address, node_tables
 from fencepost.server.config.extensions import Extensions
 from fencepost.server.config.file import load
@@ -69,6 +71,7 @@ class Cluster:
         definitions: str = LEDGER,
         handlers: bool = False,
         election_timeout: str = "60s",
+        is_new: bool = False,
     ) -> None:
         self.folder = folder
         self.nodes: dict[str, Server] = {}
@@ -77,6 +80,8 @@ class Cluster:
         """Operation ids whose handler on the resource ``bank`` blocks for as long as the id is in this set."""
         self._leader = voters[len(voters) // 2] if leader is None else leader
         self._up = [name for name in voters if name not in down]
+        self._is_short = len(self._up) < len(voters)
+        self._is_new = is_new
         self._handlers = handlers
         self._began_at = 0
         self._stack = ExitStack()
@@ -102,9 +107,14 @@ class Cluster:
             stack.callback(lambda: self.stop(*self.nodes))
             stack.callback(self.held.clear)
             self.client = stack.enter_context(SyncClient(self.endpoints.split(",")))
-            self.start(*self._up)
-            if self._leader:
-                self._elect(self.nodes[self._leader])
+            with pytest.MonkeyPatch.context() as patch:
+                if self._leader and self._is_short:  # Up to 0.8.0, a voter could miss the founding.
+                    patch.setattr(RaftState, "is_founding", False)
+                self.start(*self._up)
+                if self._leader:
+                    self._elect(self.nodes[self._leader])
+            for node in self.nodes.values() if not (self._leader or self._is_new) else ():
+                node.loop.raft.may_found = False  # Like a node of an older cluster, it waits for no first election.
             self._stack = stack.pop_all()
         return self
 
@@ -190,7 +200,8 @@ class Cluster:
         mail = PythonResource("mail", effects, guarantee=Guarantee.KEYED, horizon_ns=0)
         return Extensions(
             resources={
-                "bank": Definition(bank, RetryPolicy(max_attempts=1)),
+                # Its lanes go on, so that a test can put commands in any state behind a dead letter.
+                "bank": Definition(bank, RetryPolicy(max_attempts=1), dispatch=DispatchPolicy(on_dead=OnDead.CONTINUE)),
                 "mail": Definition(mail, RetryPolicy(backoff_ns=1000 * _DAY_NS, backoff_max_ns=1000 * _DAY_NS)),
             }
         )
@@ -245,8 +256,6 @@ class Tap:
         """For each method, an error to return at once. A real node would return it only after a long wait."""
         self.node_timeouts_s: dict[str, float] = {}
         """For each method, a short timeout for the node, so that the node gives up long before the client does."""
-        self.ignored: set[str] = set()
-        """Request parameters to drop, to simulate nodes of an older version that do not know them."""
         self.rewrite: dict[str, Callable[[Any], Any]] = {}
         """For each method, a function that edits the reply, to simulate states that are too brief to catch."""
         self.served: dict[str, Callable[[dict[str, Any]], Any]] = {}
@@ -291,7 +300,7 @@ class _Tapped:
         elif method in tap.served:
             connection.reply(request_id, tap.served[method](parameters))
         elif self._node not in tap.frozen:
-            seen = {key: value for key, value in parameters.items() if key not in tap.ignored}
+            seen = dict(parameters)
             seen |= {"timeout_s": tap.node_timeouts_s[method]} if method in tap.node_timeouts_s else {}
             edit = tap.rewrite.get(method)
             self._handler.call(_Edited(connection, edit) if edit else connection, request_id, method, seen)

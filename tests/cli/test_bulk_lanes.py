@@ -88,16 +88,6 @@ def test_only_stop_on_error_ends_a_lane_at_a_reused_id(cluster, tmp_path, lane, 
     assert (code, cluster.ids()) == (6, ids_of(rows[:taken]))
 
 
-def test_nothing_overtakes_a_row_whose_metadata_needs_an_upgrade(tmp_path):
-    rows = rows_of("m", 4)
-    rows[1]["tenant"] = "x"
-    cluster, file = Cluster(tmp_path), tmp_path / "n1.toml"
-    file.write_text(file.read_text().replace("[cluster]\n", "[cluster]\ninitial_level = 2\n"))
-    with cluster:
-        flags = (write(tmp_path / "rows", rows), *BY_LANE, "--metadata-field", "tenant")
-        assert (bulk(cluster, *flags)[1]["stopped"], cluster.ids()) == ("at line 2: LEVEL_TOO_LOW", ["m0"])
-
-
 def test_nothing_overtakes_a_row_that_is_looked_up_for_the_resume_file(cluster, fresh, tmp_path):
     rows, journal = rows_of("j", 4), tmp_path / "journal"
     bulk(fresh, write(tmp_path / "rows", rows[:2]), *BY_LANE, "--resume-file", str(journal))

@@ -1,6 +1,5 @@
 """``submit --bulk --replace``, and what the dry run learns from the leader."""
 
-import json
 import sqlite3
 from contextlib import closing
 from dataclasses import replace
@@ -8,18 +7,24 @@ from dataclasses import replace
 import pytest
 
 from fencepost import Client, Command, Wait
-from fencepost.base.errors import NotFound, OperationIdReused
+from fencepost.base.errors import OperationIdReused
 from fencepost.base.values import rounded
 from fencepost.cli.bulk.replays import Replacement, Sender
 from fencepost.outbox.state.codec import decode
 from fencepost.outbox.state.replacement import REPLACEMENTS_MAX
-from fencepost.raft.core.level import LevelTooLow
+from fencepost.server.drill import watching
 
 from .bulk_helpers import PAYOUTS, bulk, counts, write
 from .nodes import Cluster
 from .running import run, run_json
 
 REPLACE = ("--replace", "failed")
+
+
+@pytest.fixture(autouse=True)
+def short_watch(monkeypatch):
+    """No other cluster uses these databases, so a release need not watch them."""
+    monkeypatch.setattr(watching, "WATCH_S", 0)
 
 
 @pytest.fixture
@@ -48,6 +53,8 @@ def restore(cluster):
     assert (restored.exit_code, "a row that was replaced since" in restored.stderr) == (0, True)
     cluster.start("n1")
     cluster._elect(cluster.nodes["n1"])
+    cluster.client.release_cluster()
+    cluster.until(lambda: cluster.nodes["n1"].effects.status()["ledger"].activation == "active", "the claim")
 
 
 def picked(body, *keys):
@@ -283,20 +290,6 @@ async def test_the_log_refuses_a_replacement_whose_forecast_is_out_of_date(payou
     assert paid(payouts) == [("a", 1)]
 
 
-def test_replacing_needs_feature_level_8(tmp_path):
-    cluster = Cluster(tmp_path, definitions=PAYOUTS)
-    file = tmp_path / "n1.toml"
-    file.write_text(file.read_text().replace("[cluster]\n", "[cluster]\ninitial_level = 7\n"))
-    with cluster:
-        bulk(cluster, file_of(cluster, "a,x,-1"))
-        source = file_of(cluster, "new,x,1", "a,x,1")
-        for code, body in (dry(cluster, source, *REPLACE), bulk(cluster, source, *REPLACE)):
-            assert (code, body["stopped"]) == (6, "at line 2: LEVEL_TOO_LOW")
-        with pytest.raises(LevelTooLow):
-            cluster._run(send(cluster, "a"))
-        assert cluster.ids() == ["a"]
-
-
 def test_a_dry_run_knows_the_ids_that_the_cluster_has(payouts):
     bulk(payouts, file_of(payouts, "a,x,1", "b,x,-2", "c,x,-3"))
     source = file_of(payouts, "a,x,1", "b,x,-2", "c,x,3", "d,x,4", "d,x,4", "d,x,5")
@@ -344,17 +337,13 @@ def test_a_dry_run_takes_payloads_that_need_several_requests(payouts):
 
 def test_a_dry_run_says_what_it_could_not_check(payouts):
     source = file_of(payouts, "a,x,1", "a,x,2")
-    payouts.tap.refused["command.check"] = NotFound("no method 'command.check' in this version")
-    old = dry(payouts, source)
-    assert bulk(payouts, source, *REPLACE)[1]["stopped"] == "at line 2: LEVEL_TOO_LOW"
-    options = ("--endpoints", payouts.endpoints, "--dry-run", "-otsv", "--results", str(payouts.folder / "results"))
-    assert "not checked: " in run("submit", "ledger", "credit", "--bulk", source, *options).stderr
-    assert ",unchecked," in (payouts.folder / "results").read_text()
-    assert "older than 0.8.0" in bulk(payouts, f"@{payouts.folder / 'results'}")[1]["problems"][0]["message"]
     payouts.stop("n1")
-    for (code, body), why in ((old, "older than 0.8.0"), (dry(payouts, source, "--timeout", "200ms"), "")):
-        assert (code, *picked(body, "valid", "conflicts", "new", "replayed")) == (6, 1, 1, None, None)
-        assert [each.partition(":")[0] for each in body["unchecked"]] == [
-            *("whether the cluster has the ids already", "whether all values fit the effect"),
-        ]
-        assert why in json.dumps(body["unchecked"])
+    results = payouts.folder / "results"
+    options = ("--endpoints", payouts.endpoints, "--dry-run", "-otsv", "--timeout", "200ms", "--results", str(results))
+    assert "not checked: " in run("submit", "ledger", "credit", "--bulk", source, *options).stderr
+    assert ",unchecked," in results.read_text()
+    code, body = dry(payouts, source, "--timeout", "200ms")
+    assert (code, *picked(body, "valid", "conflicts", "new", "replayed")) == (6, 1, 1, None, None)
+    assert [each.partition(":")[0] for each in body["unchecked"]] == [
+        *("whether the cluster has the ids already", "whether all values fit the effect"),
+    ]

@@ -17,7 +17,7 @@ from fencepost.cli.bulk.formats import records
 from fencepost.cli.bulk.layout import RESULT_COLUMNS, Layout
 from fencepost.cli.bulk.results import CELL_CHARACTERS_MAX, Results
 from fencepost.cli.bulk.scratch import scratch_database
-from fencepost.cli.bulk.summary import Ending, Fate, Status
+from fencepost.cli.bulk.summary import Fate, LineOutcome, Status
 
 from .bulk_helpers import PAYOUTS, bulk, counts, write
 from .nodes import Cluster
@@ -218,7 +218,7 @@ def written(tmp_path, statuses, encoding=""):
         results = Results(tmp_path / "results.csv", layout, stack)
         found = list(results.watch(records(io.BufferedReader(io.BytesIO(text.encode())), "id", layout=layout)))
         for (line, _), status in reversed(list(zip(found, statuses, strict=True))):
-            results.add(Ending(line, status.state, Fate.DONE, None, status))
+            results.add(LineOutcome(line, status.state, Fate.DONE, None, status))
         results.write(reads_rest=True)
     return tmp_path / "results.csv"
 

@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from fencepost.client.settings import resolve
+from fencepost.server.config.file import load
 
 from .running import run, run_json
 
@@ -67,12 +68,20 @@ def test_invalid_arguments_are_named_and_nothing_is_written():
 
 
 @pytest.mark.parametrize(
-    ("nodes", "warns"), [("n1=n1.invalid:1", True), ("n1=n1.invalid:1 --insecure", False), ("n1=localhost:1", False)]
+    ("nodes", "tls"),
+    [("n1=n1.invalid:1", True), ("n1=192.0.2.1:1,n2=localhost:1", True), ("n1=n1.invalid:1 --insecure", False)],
 )
-def test_unencrypted_connections_beyond_loopback_warn_unless_explicitly_allowed(nodes, warns):
-    for line in (f"cluster init --out plain --nodes {nodes}", "node check-config plain/n1.toml"):
+def test_address_beyond_loopback_gets_tls_unless_it_is_declared_insecure(nodes, tls):
+    for line in (f"cluster init --out new --nodes {nodes}", "node check-config new/n1.toml"):
         result = run(*line.split())
-        assert (result.exit_code, "insecure = true" in result.stderr) == (0, warns)
+        assert (result.exit_code, result.stderr) == (0, "")
+    written = load(Path("new/n1.toml"))
+    assert (written.tls.enabled, written.node.insecure, written.node.http) == (tls, not tls, "")
+    assert ("admin.key" in Path("new/fencepost.toml").read_text()) is tls
+
+
+def test_loopback_needs_no_tls():
+    assert run("cluster", "init", "--out", "plain", "--nodes", "n1=localhost:1").exit_code == 0
     assert "missing: cert, key" in run("node", "check-config", "plain/n1.toml", "--set", "tls.ca=ca.crt").stderr
 
 

@@ -68,8 +68,6 @@ def test_check_ready_ignores_resources_that_are_not_required(tmp_path: Path) -> 
         assert re.fullmatch(r"fencing: .*missing.* \(not required\)", found["resource extra"][1])
         error = error_of(run("check", "ready", "--endpoints", cluster.endpoints, "-o", "json"))
         assert (error["code"], error["message"]) == ("CHECK_FAILED", "not ready: resource ledger")
-        cluster.tap.rewrite["status"] = lambda each: {key: each[key] for key in each if key != "readiness"}
-        assert rows(cluster, "ready") == (code, found), "an older node does not send its checks"
         code, found = rows(cluster, "fences")
         assert (code, found["ledger"][0], "missing" in found["ledger"][1]) == (8, False, True)
 

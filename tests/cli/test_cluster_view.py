@@ -284,7 +284,7 @@ def test_a_command_says_so_if_it_reaches_only_a_follower(trio, line):
 
 @pytest.mark.parametrize(
     ("member", "shown"),
-    [({"silent_s": 7.9}, "? over 7 s ago"), ({"silent_s": None}, "5 never"), ({}, "? not in this term")],
+    [({"silent_s": 7.9}, "? over 7 s ago"), ({"silent_s": None}, "5 never")],
 )
 def test_a_member_that_fell_silent_before_the_election_was_not_never_heard(trio, member, shown):
     def rewrite(body):

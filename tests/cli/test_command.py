@@ -55,17 +55,7 @@ def test_list_can_show_the_newest_commands_first(filled: Cluster) -> None:
     assert ids(filled, "--newest", "--after-index", str(first["next_after_index"])) == ["op-2", "op-1", "op-0"]
 
 
-def test_listing_fails_if_the_leader_would_ignore_an_option(cluster: Cluster) -> None:
-    cluster.tap.rewrite["status"] = lambda status: status | {"supported_level": 1}
-    result = run("command", "list", "--newest", "--endpoints", cluster.endpoints)
-    assert (result.stdout, "lists only the oldest first" in result.stderr) == ("", True)
-    result = run("command", "cancel", "--due", "--yes", "--endpoints", cluster.endpoints)
-    assert (result.stdout, "does not say which commands are scheduled" in result.stderr) == ("", True)
-
-
-@pytest.mark.parametrize("ignored", [set(), {"search", "error", "since_ns", "until_ns"}], ids=["current", "older node"])
-def test_list_filters_by_id_error_and_time(filled: Cluster, ignored: set[str], monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(filled.tap, "ignored", ignored)
+def test_list_filters_by_id_error_and_time(filled: Cluster) -> None:
     assert ids(filled, "--search", "p-2") == ["op-2"]
     assert ids(filled, "--error", "not null") == ["op-3"]
     assert ids(filled, "--error", "timeout") == []

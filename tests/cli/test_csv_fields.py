@@ -17,7 +17,8 @@ REFUNDS = """
 [resources.ledger]
 kind = "sqlite"
 path = "refunds.db"
-schema = "CREATE TABLE IF NOT EXISTS refunds(id TEXT, amount NUMERIC)"
+schema = "CREATE TABLE IF NOT EXISTS refunds(id TEXT, amount); CREATE TABLE IF NOT EXISTS sums(amount NUMERIC)"
+effects.add.sql = "INSERT INTO sums VALUES (:amount)"
 effects.credit.sql = "INSERT INTO refunds VALUES (:operation_id, :amount)"
 """
 
@@ -73,7 +74,14 @@ def test_formatted_numbers_are_named_and_stay_as_they_are(refunds, tmp_path):
         assert json.loads(run(*words, *flags, "-o", "json").stdout)["formatted_numbers"] == ["amount", "fee"]
     with closing(sqlite3.connect(refunds.folder / "refunds.db")) as database:
         stored = database.execute("SELECT amount FROM refunds WHERE id LIKE '1,%' ORDER BY id").fetchall()
-    assert stored == [(7,), ("12,50",), ("$12.50",)]
+    assert stored == [("7",), ("12,50",), ("$12.50",)]
+
+
+def test_a_formatted_number_for_a_numeric_column_fails_its_row(refunds, tmp_path):
+    source = write(tmp_path / "rows", ["id;amount", "sum-1;12,50", "sum-2;7"])
+    result = run("submit", "ledger", "add", "--bulk", source, "--endpoints", refunds.endpoints)
+    with closing(sqlite3.connect(refunds.folder / "refunds.db")) as database:
+        assert (result.exit_code, database.execute("SELECT amount FROM sums").fetchall()) == (8, [(7,)])
 
 
 def test_a_string_in_json_is_meant_as_a_string(refunds, tmp_path):

@@ -225,6 +225,6 @@ def test_throw_away_node_follows_its_like_but_not_a_kept_directory(dev, tmp_path
     assert claim() == claims[-1]
 
 
-@pytest.mark.parametrize(("stamp", "kept"), [(None, False), (Stamp(), False), (Stamp("history"), True)])
+@pytest.mark.parametrize(("stamp", "kept"), [(Stamp(), False), (Stamp("history"), True)])
 def test_claim_of_an_earlier_release_is_of_a_kept_directory_once_it_has_a_stamp(stamp, kept):
     assert is_of_kept_directory(SourceState(owner=Owner("dev", 1_790_000_000_123, 1), stamp=stamp)) == kept

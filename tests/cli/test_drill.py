@@ -16,7 +16,6 @@ from fencepost.storage.disk import RealDisk
 from ..waiting import eventually
 from .directories import make_backup, make_directory
 from .drills import drill_cluster, restored
-from .nodes import Cluster
 from .running import run, run_json
 
 LIVING = Configuration(("n1", "n2"), addresses=(("n1", "a:1"), ("n2", "b:1")))
@@ -87,23 +86,9 @@ def test_backup_of_a_drill_has_neither_its_mark_nor_its_permits(tmp_path):
         plain, again = restored(tmp_path / "plain", drill), restored(tmp_path / "again", drill, "--drill")
     shutil.copy(tmp_path / "drill" / "ledger.db", tmp_path / "plain")
     with plain:
+        plain.client.release_cluster()
         eventually(lambda: cli(plain, "check", "fences").exit_code == 0, within_s=60, what="the claim")
         assert "drill" not in cli(plain, "status").stdout
     (tmp_path / "again" / "ledger.db").symlink_to(tmp_path / "drill" / "ledger.db")
     with again:
         assert waits(again)
-
-
-@pytest.mark.slow
-def test_drill_of_an_older_feature_level_is_told_to_upgrade(tmp_path):
-    real = Cluster(tmp_path / "real")
-    file = tmp_path / "real" / "n1.toml"
-    file.write_text(file.read_text().replace("[cluster]\n", "[cluster]\ninitial_level = 4\n"))
-    with real:
-        drill = restored(tmp_path / "drill", real, "--drill")
-    shutil.copy(tmp_path / "real" / "ledger.db", tmp_path / "drill")
-    with drill:
-        assert "fencepost cluster upgrade" in cli(drill, "cluster", "allow", "ledger").stderr
-        assert waits(drill)
-        assert cli(drill, "cluster", "upgrade").exit_code == 0
-        assert cli(drill, "cluster", "allow", "ledger").exit_code == 0

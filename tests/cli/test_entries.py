@@ -31,6 +31,7 @@ from fencepost.outbox.state.codec import (
     Late,
     LateRow,
     Losses,
+    LostEnding,
     Many,
     OnEnd,
     OutboxEntry,
@@ -49,6 +50,7 @@ from fencepost.outbox.state.codec import (
     encode,
     with_metadata,
 )
+from fencepost.outbox.state.command_state import CommandState
 from fencepost.outbox.state.loss_table import LossStatus, Lost
 from fencepost.outbox.state.transitions import AttemptVerdict, Ruling
 from fencepost.raft.core.entry import Entry, EntryKind
@@ -83,6 +85,7 @@ SHOWN: list[tuple[OutboxEntry, str]] = [
     (Place(3, (5, 0), Enqueued(6, 0, 3, 1, "a", cancels=True)), "place a of entry 6: cancellation"),
     (Late([LateRow("a", 4, 1, b'"sent"'), LateRow("b", 5, 2, b'"cut of')]), "late success of a, b"),
     (Dismiss("a", "refunded"), "dismiss-contradiction a: refunded"),
+    (LostEnding("a", b"\xff", 1, CommandState.DEAD, "", False, False), "lost-ending a: dead before the restore"),
     (Tick(), "tick: advances cluster time"),
     (Retention(3_600_000_000_000, 1000), "retention: 1h or 1,000 finished commands"),
     (Retention(), "retention: unlimited"),

@@ -10,7 +10,6 @@ import pytest
 from msgspec.structs import replace
 
 from fencepost import Command, Wait
-from fencepost.api.findings import findings_of
 from fencepost.api.method import to_wire
 from fencepost.cli.commands.health import health_notes
 from fencepost.cli.output import Renderer
@@ -174,15 +173,11 @@ def test_no_remedy_leads_back_to_the_same_findings(cluster: Cluster, cause: str,
 @pytest.mark.parametrize(
     ("changes", "why"),
     [
-        (
-            {"supported_level": 2, "version": "0.2.0"},
-            "the leader n1 has version 0.2.0, and only 0.3.0 or later reports it",
-        ),
         ({}, "the leader n1 has not begun to work on it yet"),
         ({"role": "follower"}, "n1 has answered, but does not lead"),
     ],
 )
-def test_unknown_health_blames_a_version_only_if_it_is_old(cluster: Cluster, changes: dict[str, Any], why: str) -> None:
+def test_unknown_health_says_why(cluster: Cluster, changes: dict[str, Any], why: str) -> None:
     status = replace(cluster.client.status(), findings=[], **changes)
     status.resources["ledger"].health = None
     [ledger] = [each for each in health_notes.of_all(status) if each.name == "ledger"]
@@ -208,17 +203,6 @@ def test_health_comes_from_the_successor_of_a_leader_that_was_just_deposed(tmp_p
         result = run(*words, "--endpoints", cluster.endpoints, "--timeout", "30s")
         assert "follower" in roles
         assert (result.exit_code, "unknown" in result.stdout) == (0, False), result.stdout
-
-
-def test_status_of_an_earlier_release_gives_the_same_findings(tmp_path: Path) -> None:
-    with Cluster(tmp_path, definitions=LEDGER) as cluster:
-        cluster.client.submit(Command("late", "ledger", "credit", "", {}, 0, 1))
-        cluster.client.submit(Command("a", "gone", "credit"), wait=Wait.COMMITTED)
-        cluster.client.pause("ledger")
-        status = cluster.client.status()
-    sent, status.findings = status.findings, None
-    assert [each.cause for each in sent] == ["undefined", "paused", "dead"]
-    assert findings_of(status) == sent
 
 
 def test_the_strict_check_sees_a_followers_refused_reload_and_then_that_it_is_down(tmp_path: Path, monkeypatch) -> None:

@@ -82,25 +82,16 @@ def test_redo_prints_what_runs_again_and_what_does_not(cluster: Cluster) -> None
 
 @pytest.mark.parametrize(("options", "line"), [((), "runs: a\n"), (("--cancel",), "cancelled: a\n")])
 def test_accept_prints_the_unfinished_commands(cluster: Cluster, options: tuple[str, ...], line: str) -> None:
-    cluster.tap.rewrite["status"] = lambda status: status | {"feature_level": 6}
     cluster.tap.rewrite["cluster.accept"] = lambda reply: reply | {"unfinished": 1, "commands": ["a"]}
     assert cli(cluster, "accept", *options).stdout == line
     assert [each.get("cancel", False) for each in cluster.tap.sent("cluster.accept")] == [bool(options)]
 
 
 def test_command_that_may_have_been_applied_is_not_called_cancelled(cluster: Cluster) -> None:
-    cluster.tap.rewrite["status"] = lambda status: status | {"feature_level": 6}
     ended = {"unfinished": 3, "commands": ["a", "b"], "too_late": ["b"]}
     cluster.tap.rewrite["cluster.accept"] = lambda reply: reply | ended
     lines = cli(cluster, "accept", "--cancel").stdout.splitlines()
     assert lines == ["not tried again, but may have been applied: b", "cancelled: a", "and 1 more"]
-
-
-def test_cancel_is_not_sent_to_a_leader_that_might_ignore_it(cluster: Cluster) -> None:
-    cluster.tap.rewrite["status"] = lambda status: status | {"feature_level": 5}
-    result = cli(cluster, "accept", "--cancel")
-    assert (result.exit_code, "LEVEL_TOO_LOW" in result.stderr, cluster.tap.sent("cluster.accept")) == (6, True, [])
-    assert cli(cluster, "accept").exit_code == 0
 
 
 @pytest.mark.slow
@@ -126,6 +117,6 @@ def test_halt_is_explained_once_and_fails_every_resource(tmp_path: Path) -> None
         for shown in (run("status", *to).stdout, run("check", "health", *to).stdout):
             assert (shown.count(halt.message), shown.count("cluster recover")) == (1, 1), shown
             assert (shown.count("the cluster has halted"), shown.count("remedy")) == (1, 1), shown
-            assert re.search(r"cluster recover .* --incarnation 2 --hold$", shown, re.MULTILINE)
+            assert re.search(r"cluster recover .* --incarnation 2$", shown, re.MULTILINE)
         assert run("check", "health", "ledger", *to).exit_code == 8
         assert run("resource", "claim", "ledger", *to).exit_code == 4

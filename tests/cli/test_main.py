@@ -64,7 +64,8 @@ SPECIFIED = {
     "node init", "check live", "check ready", "check lag", "check fences", "check quorum-critical", "cluster events",
     "jepsen check", "jepsen replay", "jepsen run",
     "cluster recover", "log tail", "log get", "log verify", "snapshot save", "snapshot inspect", "snapshot restore",
-    "cert issue", "cert renew", "cert show", "cert revoke", "token create", "token list", "token revoke",
+    "cert init", "cert issue", "cert renew", "cert show", "cert revoke", "token create", "token list",
+    "token revoke",
     "cluster upgrade", "cluster accept", "cluster losses", "cluster redo", "source init", "dev", "definitions",
     "debug storage-workload", "debug storage-recover",
     "command retry", "resource pause", "resource resume", "check health", "node reload",
@@ -214,7 +215,9 @@ def test_help_opens_with_two_examples_that_work(
     monkeypatch.setattr(fencepost.server.proxy.serving, "run_proxy", run_proxy)
     if path == ("worker",):
         monkeypatch.setattr("fencepost.application.worker.serving.load_outbox", lambda target: target)
-        monkeypatch.setattr("fencepost.application.worker.serving.run_worker", lambda outbox, *_: run_node(outbox))
+        monkeypatch.setattr(
+            "fencepost.application.worker.serving.run_worker", lambda outbox, *_, **__: run_node(outbox)
+        )
     if path == ("definitions",):
         outbox = fencepost.Outbox()
         outbox.handlers("shop", guarantee="keyed")
@@ -320,6 +323,20 @@ def test_an_error_says_which_setting_supplied_the_endpoint() -> None:
 
 
 @pytest.mark.slow
+def test_a_new_cluster_names_the_voter_that_its_first_election_waits_for(tmp_path, monkeypatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    with Cluster(tmp_path, ("n1", "n2", "n3"), leader="", down=["n3"], election_timeout="500ms", is_new=True) as new:
+        for command in (("submit", "ledger", "credit"), ("status",)):
+            result = run(*command, "--endpoints", new.endpoints, "--timeout", "1s")
+            assert result.exit_code == 4
+            assert "first election needs every voter, and waits for n3;" in result.stderr
+            assert result.stderr.endswith("fencepost node start --config n3.toml\n")
+        assert "first election waits for n3" in result.stdout
+        new.start("n3")
+        assert run("wait", "--for", "ready", "--endpoints", new.endpoints).exit_code == 0
+
+
+@pytest.mark.slow
 def test_a_missing_majority_names_the_node_to_start(
     minority: Cluster, leaderless: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -360,7 +377,7 @@ def test_an_internal_error_exits_with_1(monkeypatch: pytest.MonkeyPatch) -> None
 
 def every_error() -> Iterator[type[FencepostError]]:
     """Every error class of the package and its subpackages."""
-    for module in ("outbox.handlers", "transport.client.api", "transport.peers.network", "storage.log.store"):
+    for module in ("outbox.handlers", "client.api", "transport.peers.network", "storage.log.store"):
         __import__(f"fencepost.{module}")
     stack: list[type[FencepostError]] = [FencepostError]
     while stack:
@@ -478,7 +495,7 @@ def test_showing_help_does_not_import_the_jepsen_package() -> None:
     script = (
         "import sys; from fencepost.cli.root import fencepost; "
         "[fencepost.main([*words.split(), '--help'], standalone_mode=False) for words in sys.argv[1:]]; "
-        "print([name for name in sys.modules if name.startswith('fencepost.jepsen')])"
+        "print([name for name in sys.modules if name.startswith(('fencepost.testing', 'fencepost.jepsen'))])"
     )
     words = [" ".join(path) for path, _ in every_command()]
     assert "jepsen check" in words

@@ -173,3 +173,11 @@ async def test_a_restored_node_is_named_where_it_listens_now(tmp_path):
         words = ("member", "config", "n2", "127.0.0.1:7002", "--like", str(file), "--out", str(tmp_path / "n2.toml"))
         assert (await asyncio.to_thread(run, *words, "--endpoints", client)).exit_code == 0
     assert load(tmp_path / "n2.toml").peers == {"n1": peer}
+
+
+def test_a_node_for_other_machines_is_not_written_without_tls_unless_it_is_declared_insecure(trio, tmp_path):
+    like(tmp_path)
+    words = [each.replace("127.0.0.1:7004", "192.0.2.1:7004") for each in config(trio, tmp_path)]
+    refused = run(*words)
+    assert (refused.exit_code, "needs TLS" in refused.stderr, (tmp_path / "n4.toml").exists()) == (2, True, False)
+    assert run(*words, "--insecure").exit_code == run("node", "check-config", str(tmp_path / "n4.toml")).exit_code == 0

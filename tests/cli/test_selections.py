@@ -24,18 +24,11 @@ def sent(cluster):
     return [name for request in cluster.tap.sent(*REQUESTS) for name in request.get("ids") or [request["id"]]]
 
 
-def report_level_7(cluster):
-    cluster.tap.rewrite["status"] = lambda status: {**status, "feature_level": 7}
-
-
 def decisions(result):
     return {each["id"]: each["did"] for each in json.loads(result.stdout)["items"]}
 
 
-@pytest.mark.parametrize("is_older", [False, True])
-def test_a_refused_redrive_stops_its_lane_and_no_other(fresh, monkeypatch, is_older):
-    if is_older:
-        report_level_7(fresh)
+def test_a_refused_redrive_stops_its_lane_and_no_other(fresh, monkeypatch):
     fresh.add("dead", "a1", "b1", "a2", "b2", "a3", "b3")
     # While the confirmation prompt is open, another operator discards a2.
     monkeypatch.setattr(operator_requests, "confirm", lambda _: fresh.call("command.discard", id="a2"))
@@ -75,20 +68,6 @@ def test_redrive_includes_failed_commands_only_if_that_state_is_asked_for(fresh)
     assert [fresh.get(each)["attempt"] for each in ("a1", "b1")] == [2, 1]
 
 
-def test_cancel_starts_at_the_end_of_a_lane_and_filters_locally_for_older_nodes(fresh):
-    report_level_7(fresh)
-    fresh.add("succeeded", "a0")
-    fresh.add("dead", "a1")
-    fresh.add("dispatched", "a2")
-    for each in ("a3", "a4"):
-        fresh.client.submit(Command(each, "bank", "decline", "a", {}), wait=Wait.COMMITTED)
-    fresh.call("command.redrive", id="a1")  # The redrive moves a1 to the end of its lane.
-    fresh.tap.calls.clear()
-    fresh.tap.ignored |= {"states", "effect"}
-    assert command(fresh, "cancel", "--effect", "decline", "--yes").exit_code == 0
-    assert [each["id"] for each in fresh.tap.sent("command.cancel")] == ["a1", "a4", "a3"]
-
-
 def test_a_selection_of_many_ranges_is_stopped_from_the_ends_of_its_lanes_before_any_cancel(fresh, monkeypatch):
     monkeypatch.setattr(request_batch, "RANGES_MAX", 2)
     fresh.add("committed", "a1", "b1", "a2", "b2", "a3")
@@ -109,14 +88,6 @@ def test_scheduled_commands_are_cancelled_last(fresh):
     fresh.client.submit(Command("a2", "bank", "pay", "a", {}), wait=Wait.COMMITTED)
     assert run("command", "cancel", "--all", "--yes", "--endpoints", fresh.endpoints).exit_code == 0
     assert [each["ids"] for each in fresh.tap.sent("command.cancel_many")] == [["a2"], ["a1"]]
-
-
-def test_below_level_8_the_lanes_are_served_side_by_side(fresh):
-    report_level_7(fresh)
-    fresh.add("committed", "a1", "a2", "b1")
-    fresh.tap.refused["command.cancel"] = OutcomeUnknown("no answer")
-    run("command", "cancel", "--all", "--yes", "--endpoints", fresh.endpoints)
-    assert {each["id"] for each in fresh.tap.sent("command.cancel")} == {"a2", "b1"}
 
 
 def test_a_cancellation_that_has_begun_says_that_the_cluster_finishes_it(fresh):

@@ -238,5 +238,5 @@ def test_only_a_cluster_of_several_is_asked_for_an_id_or_a_file(backup: Path, fo
     run("snapshot", "save", "one.snapshot", "--endpoints", cluster.endpoints)
     for line in ("snapshot restore one.snapshot data", "cluster recover --unsafe --data-dir data --yes"):
         result = run(*line.split())
-        assert result.stdout.endswith("with data as its data directory.\n")
+        assert "with data as its data directory.\n" in result.stdout
         assert not [word for word in ("--config", ".toml", "add them") if word in result.stdout + result.stderr]

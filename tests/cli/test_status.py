@@ -118,7 +118,7 @@ def test_higher_term_of_another_history_does_not_depose_the_leader(node: MakeSta
         ("down excluded excluded", {}, r".* leave no majority, even with those that are down \(n1\); .* --dry-run"),
         ("up down excluded", {"voters": ["n1", "n2"]}, r"a majority needs 2 of the 2 voters; .* down: n2"),
         ("up up excluded", {"outgoing": ["n1", "n3"]}, r"excluded voters \(n3\) leave no majority; .*"),
-        ("up", {"voters": []}, r"the nodes that answer are not members; .* or else restore a backup with --hold"),
+        ("up", {"voters": []}, r"the nodes that answer are not members; .* or else restore a backup"),
     ],
 )
 def test_without_a_leader_the_advice_fits_the_voters(node: MakeStatus, states: str, members, advice: str) -> None:
@@ -238,11 +238,10 @@ def test_snapshot_transfers_and_members_that_were_not_asked_are_shown(trio: Clus
     assert [row["node"] for row in body["nodes"]] == ["n4", "n1", "n2", "n3"]
 
 
-@pytest.mark.parametrize("differs_from", [["n3"], None], ids=["names the member", "an earlier release"])
-def test_a_node_whose_state_diverged_is_reported(node: MakeStatus, differs_from) -> None:
+def test_a_node_whose_state_diverged_is_reported(node: MakeStatus) -> None:
     digest = {"index": 3000, "digests": {"2": "01ab"}, "agreed_index": 2000, "differences": 0}
     quiet = node("n1", "leader", 7, "n1", state_digest=digest)
-    loud = node("n2", "follower", 7, "n1", state_digest=digest | {"differences": 2, "differs_from": differs_from})
+    loud = node("n2", "follower", 7, "n1", state_digest=digest | {"differences": 2, "differs_from": ["n3"]})
     rows = to_wire(summarise(ClusterView({"n1:1": quiet, "n2:1": loud})))["nodes"]
     assert rows[0]["error"] is None
     assert "STATE_DIVERGED" in rows[1]["error"]

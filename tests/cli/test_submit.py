@@ -164,7 +164,7 @@ def test_an_empty_id_is_refused(cluster: Cluster) -> None:
 @pytest.mark.parametrize(("number", "code"), [(signal.SIGINT, 130), (signal.SIGTERM, 143)])
 def test_a_signal_while_waiting_says_what_is_unknown(cluster: Cluster, number: int, code: int) -> None:
     cluster.held.add(slow := f"slow{code}")
-    process = start("submit", "bank", "pay", "--id", slow, "--endpoints", cluster.endpoints)
+    process = start("submit", "bank", "pay", "{}", "--id", slow, "--endpoints", cluster.endpoints)
     cluster.wait_for(slow, "dispatched")
     process.send_signal(number)
     _, stderr = process.communicate(timeout=20)

@@ -77,10 +77,8 @@ async def test_get_waits_until_the_command_ends(cluster, client, suffix):
         await client.get("never", wait=True)
 
 
-@pytest.mark.parametrize("ignored", [set(), {"states", "search", "error", "since_ns", "until_ns"}], ids=["new", "old"])
-async def test_commands_are_filtered_across_pages(cluster, client, monkeypatch, ignored):
+async def test_commands_are_filtered_across_pages(cluster, client, monkeypatch):
     monkeypatch.setattr(queries, "LIST_SCAN_MAX", 1)
-    cluster.tap.ignored = ignored
 
     async def ids(**filters):
         found = "".join([each.id[0] async for each in client.commands(search="-list", **filters)])
@@ -95,16 +93,6 @@ async def test_commands_are_filtered_across_pages(cluster, client, monkeypatch, 
     assert await ids(until=timedelta(days=1)) == await ids(limit=0) == await ids(resource="mail") == ""
     with pytest.raises(CommandInvalid, match="daed"):
         client.commands(state="daed")
-
-
-async def test_newest_first_is_refused_if_the_leader_would_ignore_it(cluster, client):
-    cluster.tap.ignored = {"order"}
-    cluster.tap.rewrite["status"] = lambda status: {k: v for k, v in status.items() if k != "supported_level"}
-    with pytest.raises(fencepost.LevelTooLow, match="only the oldest first"):
-        await anext(client.commands(newest_first=True))
-    with pytest.raises(fencepost.LevelTooLow, match="only the oldest first"):
-        next(cluster.client.commands(newest_first=True))
-    assert (await anext(client.commands())).id == "a-list"
 
 
 async def test_a_decision_is_a_dict_with_the_declared_keys(cluster, client, suffix):

@@ -4,15 +4,12 @@ import asyncio
 import random
 
 import pytest
-from msgspec.structs import replace
 
-from fencepost import Busy, Client, Command, CommandInvalid, OutcomeUnknown, Wait
+from fencepost import Busy, Client, Command, CommandInvalid, OutcomeUnknown
 from fencepost.client.api import use_strict_lanes
 from fencepost.outbox.requests import COMMIT_NOTICE, Answer, AnswerStatus
 from fencepost.outbox.service.submissions import LANE_READS_MAX
 from fencepost.outbox.state.codec import decode_submission
-from fencepost.transport import listener
-from fencepost.transport.wire import handshake
 
 from ..transport.world import FakeNode, answer, answering, done, silent
 from .submit_helpers import BUSY, client_of
@@ -96,30 +93,6 @@ async def test_a_refused_command_lets_its_lane_go_on():
         node.once = [answering(AnswerStatus.REFUSED, "COMMAND_INVALID"), BUSY]
         results = await asyncio.gather(client.submit(step("a")), client.submit(step("b")), return_exceptions=True)
     assert (type(results[0]), node.ledger.effects) == (CommandInvalid, ["b"])
-
-
-@pytest.fixture
-def older_nodes(monkeypatch):
-    def older(node):
-        return replace(handshake.welcome_to_client(node), supported_level=3)
-
-    monkeypatch.setattr(listener, "welcome_to_client", older)
-
-
-async def test_an_older_node_is_asked_for_the_commit_and_then_for_the_outcome(older_nodes):
-    async with FakeNode() as node, client_of(node.address) as client:
-        node.once = [committed]
-        result = await client.submit(step("a"))
-    assert (result.state, result.replayed) == ("succeeded", False)
-    assert [each.wait for each in node.submissions] == [Wait.COMMITTED, Wait.DONE]
-
-
-async def test_an_older_node_gets_one_command_of_a_strict_lane_at_a_time(older_nodes):
-    async with FakeNode() as node, client_of(node.address) as client:
-        use_strict_lanes(client)
-        node.once = [BUSY]
-        await asyncio.gather(*(client.submit(step(name)) for name in "abc"))
-    assert node.ledger.effects == ["a", "b", "c"]
 
 
 async def test_a_frame_has_no_more_commands_with_a_lane_than_a_node_keeps_in_order():

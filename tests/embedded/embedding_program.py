@@ -98,4 +98,4 @@ async def main(settings: NodeSettings) -> None:
         assert_type(handle, Handle[Sent])
         assert_type(await handle.result(), Sent)
     async with Node("n1.toml", outbox=outbox) as alone:
-        await alone.led()
+        await alone.wait_for_leader()

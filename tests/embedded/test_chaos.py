@@ -40,7 +40,7 @@ async def test_each_id_is_applied_once_while_nodes_restart(tmp_path: Path, seed:
                     while answer is None:
                         node = cluster.nodes[mine.choice(list(cluster.nodes))]
                         try:
-                            answer = await node.propose(Add("a", 1), id=id, timeout=mine.choice([0.2, 2.0, 10.0]))
+                            answer = await node.propose(Add("a", 1), id=id, timeout_s=mine.choice([0.2, 2.0, 10.0]))
                         except FencepostError:
                             await asyncio.sleep(0)
                     answers.setdefault(id, set()).add((answer.index, answer.result))

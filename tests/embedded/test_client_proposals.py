@@ -297,15 +297,6 @@ async def test_a_proposal_waits_for_a_cluster_that_is_down_and_says_why_it_gave_
 
 
 @simulated
-async def test_a_leader_of_an_older_release_is_named_as_the_obstacle():
-    async with Cluster(1, machine=Echo) as cluster, cluster.client() as client:
-        del cluster.nodes["n1"]._started.server.router.handlers["machine.proposal_rules"]
-        for data in (b"bytes", "text"):
-            with pytest.raises(CommandInvalid, match=r"0\.7\.0 or older"):
-                await client.propose(data)
-
-
-@simulated
 async def test_the_answer_names_the_commands_that_apply_has_enqueued():
     outbox, send = mailing(Post())
 

@@ -21,7 +21,7 @@ async def isolate_the_leader() -> None:
         old = await cluster.leader()
         cluster.partition(old)
         with pytest.raises((OutcomeUnknown, NoLeader, NoEndpoint)):
-            await cluster.nodes[old].propose(Add("lost", 1), timeout=0.2)
+            await cluster.nodes[old].propose(Add("lost", 1), timeout_s=0.2)
         new = await cluster.leader()
         assert new != old
         await cluster.nodes[new].propose(Add("a", 1), id="after")

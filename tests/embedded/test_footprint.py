@@ -89,7 +89,7 @@ def test_public_api_imports_no_cli_or_resource_library() -> None:
     assert "fencepost.embedded.node" in modules
     unwanted = {"click", "uvloop", "asyncpg", "redis", "starlette", "uvicorn", "fastapi", "prometheus_client"}
     assert not {name for name in modules if name.partition(".")[0] in unwanted}
-    assert not {name for name in modules if name.startswith(("fencepost.cli", "fencepost.jepsen"))}
+    assert not modules & {"fencepost.cli", "fencepost.jepsen", "fencepost.testing"}
     assert ("rich" in modules) <= ("rich" in loaded("import structlog"))
 
 

@@ -77,7 +77,12 @@ async def test_node_joins_a_restored_cluster(tmp_path):
     ran = await asyncio.to_thread(run, "snapshot", "restore", str(tmp_path / "backup"), str(restored), "--node", "n1")
     assert ran.exit_code == 0
     async with Node(replace(first, data_dir=restored), Counters()) as node:
-        assert node.status.incarnation == 2
+        assert (node.status.incarnation, node.status.held) == (2, True)
         async with Node(replace(second, join=True, incarnation=2), machine) as joining:
             await node.add_member("n2", second.peer)
             assert await joining.read(lambda: machine.values) == {"a": 7}
+            assert (await joining.release_cluster(dry_run=True)).was_held
+            assert joining.status.held
+            await joining.release_cluster()
+            await joining.read(int)
+            assert (node.status.held, joining.status.held) == (False, False)

@@ -25,7 +25,7 @@ from fencepost import (
     OperationIdExpired,
     OperationIdReused,
     OutcomeUnknown,
-    Retention,
+    ProposalRetention,
 )
 from fencepost.embedded.settings import configuration_of
 from fencepost.machines.applying.dedupe import Ids, Remembered
@@ -119,7 +119,7 @@ async def test_a_node_works_with_custom_codecs_and_lease_reads(tmp_path: Path) -
 
 
 async def test_expired_uuid7_is_not_applied_again(tmp_path: Path) -> None:
-    async with counting(tmp_path, retention=Retention(ids=1, seconds=2**62)) as cluster:
+    async with counting(tmp_path, retention=ProposalRetention(ids=1, seconds=2**62)) as cluster:
         node = cluster.nodes[await cluster.leader()]
         old = "0190a000-0000-7000-8000-000000000001"
         await node.propose(Add("a", 1), id=old)
@@ -172,7 +172,7 @@ async def test_linearizable_reads_need_a_quorum_and_stale_reads_do_not(tmp_path:
         # Without a quorum, linearizable reads fail. Only an explicitly stale read succeeds.
         await cluster.stop(*[name for name in THREE if name != follower], hand_over=False)
         with pytest.raises(NoLeader, match="no quorum"):
-            await cluster.nodes[follower].read(lambda: 1, timeout=0.3)
+            await cluster.nodes[follower].read(lambda: 1, timeout_s=0.3)
         stale = cluster.nodes[follower].read(lambda: cluster.machines[follower].values["a"], consistency="stale")
         assert await stale == 20
         await eventually_async(
@@ -180,7 +180,7 @@ async def test_linearizable_reads_need_a_quorum_and_stale_reads_do_not(tmp_path:
         )
         assert cluster.nodes[follower].status.age_s is None, "it follows nobody, and nobody knows"
         with pytest.raises((NoLeader, OutcomeUnknown)):
-            await cluster.nodes[follower].propose(Add("a", 1), timeout=0.5)
+            await cluster.nodes[follower].propose(Add("a", 1), timeout_s=0.5)
 
 
 async def test_the_entries_iterator_yields_stored_and_new_entries(tmp_path: Path) -> None:
@@ -231,14 +231,14 @@ def has_applied_own_term(node: Node[Add, int]) -> bool:
 
 async def test_new_leader_is_reported_after_applying_its_log(tmp_path: Path) -> None:
     async with counting(tmp_path) as cluster:
-        assert (await cluster.nodes["n1"].led()).leads
+        assert (await cluster.nodes["n1"].wait_for_leader()).leads
         assert has_applied_own_term(cluster.nodes["n1"])
 
 
 async def test_leadership_is_reported_only_after_an_entry_of_the_new_term_is_applied(tmp_path: Path) -> None:
     async with calm(tmp_path, 3) as cluster:
         leader, follower = await cluster.leader(), await cluster.follower()
-        led = await cluster.nodes[leader].led()
+        led = await cluster.nodes[leader].wait_for_leader()
         assert led.leads
         assert has_applied_own_term(cluster.nodes[leader])
         assert led.holds()
@@ -272,7 +272,7 @@ async def test_apply_error_stops_node_and_fails_all_calls(tmp_path: Path) -> Non
     stopped = asyncio.create_task(node.stopped())
     with pytest.raises(OutcomeUnknown):
         async with asyncio.timeout(20):  # The proposal must fail at once, not after its own timeout.
-            await node.propose(Add("poison", 1), id="p", timeout=600)
+            await node.propose(Add("poison", 1), id="p", timeout_s=600)
     with pytest.raises(FencepostError, match="cannot take it") as told:
         await stopped
     assert isinstance(told.value.__cause__, RuntimeError)
@@ -382,7 +382,7 @@ async def test_exception_inside_async_with_closes_the_node_and_propagates(tmp_pa
             raise ZeroDivisionError
     # The data directory was released.
     async with Node(settings, Counters()) as node:
-        assert (await node.led()).leads
+        assert (await node.wait_for_leader()).leads
 
 
 async def test_a_node_that_cannot_be_started_leaves_nothing_open(tmp_path: Path) -> None:
@@ -418,7 +418,9 @@ def test_outbox_retention_defaults_match_the_file(tmp_path: Path) -> None:
     assert (outbox.retention_ns, outbox.retention_count) == (500_000_000, 7)
 
 
-@pytest.mark.parametrize(("retention", "kept"), [(Retention(), False), (Retention(seconds=2**62), True)])
+@pytest.mark.parametrize(
+    ("retention", "kept"), [(ProposalRetention(), False), (ProposalRetention(seconds=2**62), True)]
+)
 def test_only_ids_without_an_age_limit_survive_a_jump_of_cluster_time(retention, kept):
     ids = Ids()
     for day in (1, 41):

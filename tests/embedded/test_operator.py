@@ -7,17 +7,16 @@ import asyncio
 import pytest
 
 from fencepost import NotFound, ProposalAbandoned, WrongState
-from fencepost.api.machine import DismissFindings, GetMachine, KeepState, ShrinkMachine, UpgradeMachine
+from fencepost.api.machine import DismissFindings, GetMachine, KeepState, UpgradeMachine
 from fencepost.base.principal import Principal
 from fencepost.raft.core.entry import EntryKind
-from fencepost.raft.core.level import LevelTooLow, UpgradeRefused
+from fencepost.raft.core.level import UpgradeRefused
 from fencepost.raft.node.apply.cluster import RevokeCertificate, encode_change
 from fencepost.raft.node.apply.verdicts import LISTED_MAX
 from fencepost.raft.node.waiters.proposals import ProposalSink
 
 from ..machines.disk.support import pass_time, simulated
 from .notes import careless, first, propose, release, rows, three, unique
-from .upgrades import Fleet
 
 pytestmark = pytest.mark.slow
 
@@ -200,13 +199,3 @@ async def test_the_version_is_not_allowed_while_a_member_is_away_or_its_migratio
         await pass_time(2)
         with pytest.raises(UpgradeRefused, match="migration to version 2 that failed"):
             await ask(fleet, UpgradeMachine())
-
-
-async def test_the_methods_need_their_feature_level(tmp_path):
-    fleet = Fleet(first, on_disk=True, folder=tmp_path, config="")
-    file = fleet.config_file("n1")
-    file.write_text(file.read_text().replace("[cluster]", "[cluster]\ninitial_level = 6"))
-    async with fleet:
-        for request in (GetMachine(), DismissFindings(), UpgradeMachine(), KeepState("n1"), ShrinkMachine()):
-            with pytest.raises(LevelTooLow, match="needs feature level 7"):
-                await ask(fleet, request)

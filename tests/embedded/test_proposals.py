@@ -6,7 +6,7 @@ from contextlib import aclosing
 
 import pytest
 
-from fencepost import CommandInvalid, FencepostError, Node, OperationIdReused, Retention
+from fencepost import CommandInvalid, FencepostError, Node, OperationIdReused, ProposalRetention
 from fencepost.api.proposals.codec import MsgpackCodec
 from fencepost.api.proposals.envelope import Envelope, encode_envelope
 from tests.waiting import eventually_async
@@ -28,7 +28,11 @@ async def commands_until_end(node, start=1):
 
 
 async def test_bad_proposals_never_reach_the_log(tmp_path):
-    envelopes = [Envelope("", None, b"\x01"), Envelope("x" * 300, Retention(), ONE), Envelope("x", Retention(0), ONE)]
+    envelopes = [
+        Envelope("", None, b"\x01"),
+        Envelope("x" * 300, ProposalRetention(), ONE),
+        Envelope("x", ProposalRetention(0), ONE),
+    ]
     async with counting(tmp_path) as cluster, cluster.client() as client:
         node = cluster.nodes["n1"]
         first = await node.propose(Add("a", 1))

@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from fencepost import NoLeader
 from tests.cli.running import run
 
 from ..waiting import eventually_async
@@ -50,10 +51,14 @@ async def test_empty_founders_that_have_met_the_restored_node_wait_for_its_log(c
         assert await node.read(lambda: cluster.machines[name].values) == {"a": 7}  # noqa: B023 - as above
 
 
-async def test_empty_founders_that_were_alone_are_a_second_cluster_and_both_sides_say_so(cluster):
+async def test_empty_founders_that_are_alone_say_whom_they_wait_for_and_get_the_restored_log(cluster):
     await cluster.start("n2", "n3")
-    await cluster.nodes["n2"].propose(Add("b", 1))
+    node, waits = cluster.nodes["n2"], "first election needs every voter, and waits for n1"
+    await eventually_async(lambda: history_of(cluster, "n2").awaited == ["n1"])
+    with pytest.raises(NoLeader, match=waits):
+        await node.propose(Add("b", 1), timeout_s=2)
+    with pytest.raises(NoLeader, match=waits):
+        await node.read(lambda: None, timeout_s=0.1)
     await cluster.start("n1")
-    await eventually_async(lambda: all(history_of(cluster, name).conflicts for name in cluster.names), within_s=10)
-    assert all("from the founding by" in each for each in history_of(cluster, "n1").conflicts.values())
+    assert await node.read(lambda: cluster.machines["n2"].values) == {"a": 7}
     assert cluster.machines["n1"].values == {"a": 7}

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from structlog.testing import capture_logs
 
-from fencepost import Command, ConfigurationError, Node, NodeSettings, Retention, Retryable, Wait
+from fencepost import Command, ConfigurationError, Node, NodeSettings, ProposalRetention, Retryable, Wait
 from fencepost.base.errors import DirectoryEmpty
 from fencepost.base.settings import settings_of
 from fencepost.embedded.settings import _FILE_KEYS, configuration_of
@@ -104,7 +104,7 @@ def test_durations_may_be_timedeltas():
 
 @pytest.mark.slow
 async def test_unlimited_values_are_accepted(tmp_path):
-    retention = Retention(ids=10**30, seconds=math.inf)
+    retention = ProposalRetention(ids=10**30, seconds=math.inf)
     async with counting(tmp_path, retention_s=1e30, retention_count=10**30, retention=retention) as cluster:
         answers = [await cluster.nodes["n1"].propose(Add("a", 1), id="x", timeout_s=math.inf) for _ in range(2)]
         assert [answer.replayed for answer in answers] == [False, True]

@@ -79,7 +79,7 @@ async def test_a_command_that_stops_the_node_is_named_to_clients_with_its_remedy
         with pytest.raises(NoEndpoint) as raised:
             await client.status()
         [told] = raised.value.tried
-        assert "n1 has stopped: RuntimeError: cannot take it; while entry" in told
+        assert "n1 has stopped: RuntimeError; while entry" in told
         assert "skip_entries=" in told
         status = node.status
         assert (status.role, status.leader, status.ready, status.age_s) == ("stopped", "", False, None)

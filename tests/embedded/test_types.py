@@ -12,7 +12,7 @@ import pytest
 
 from tests.project.tree import ROOT
 
-PROGRAM = ROOT / "tests" / "runtime" / "embedding" / "embedding_program.py"
+PROGRAM = ROOT / "tests" / "embedded" / "embedding_program.py"
 WRONG = {
     'node.propose(Put("a", 1), id="x")': ('node.propose("a", id="x")', "arg-type"),
     'outbox.submit(send, Mail("a")': ("outbox.submit(send, Sent(1)", "misc"),

@@ -14,7 +14,7 @@ from fencepost.base.errors import StorageCorrupt
 from fencepost.server.http.metrics import scrape
 
 from ..waiting import eventually_async
-from .upgrades import V2, Fleet, cli
+from .upgrades import Fleet, cli
 
 pytestmark = pytest.mark.slow
 
@@ -144,15 +144,3 @@ async def test_a_migration_that_fails_halfway_can_be_corrected():
         assert "correct the migration" in error.next_step
         await fleet.deploy(SECOND, "n1")
         assert await rows(fleet, "n1") == [("a", 1)]
-
-
-async def test_a_version_waits_for_the_feature_level():
-    fleet = Fleet(V2, config="")
-    file = fleet.config_file("n1")
-    file.write_text(file.read_text().replace("[cluster]", "[cluster]\ninitial_level = 5"))
-    async with fleet:
-        node = fleet.nodes["n1"]
-        assert ((await node.propose("a")).result, node.status.version_needs_cluster_upgrade) == (1, True)
-        assert "version 2 needs a higher feature level:  fencepost cluster upgrade" in await cli(fleet, "status")
-        await cli(fleet, "cluster", "upgrade", "--yes")
-        assert (await node.propose("b")).result == 2

@@ -1,53 +1,39 @@
-"""The earlier releases, installed from git, and the steps that the tests of upgrades share."""
+"""The previous release, installed from git, and the steps that the tests of upgrades share."""
 
 import asyncio
 import shutil
 import subprocess
 import sys
-from typing import NamedTuple
 
 import pytest
 
 from ..project.tree import ROOT
 from ..waiting import eventually_async
 
-
-class Release(NamedTuple):
-    commit: str
-    level: int
-    cluster_module: str
-    """The module of this release from which ``node_command`` imports its helpers."""
-    refusal: str
-    """The error code with which this release refuses a data directory of a higher feature level."""
-
-
-RELEASES = {
-    "0.1.0": Release("b2a21c8", 1, "cli.local_cluster", "STORAGE_FORMAT_UNKNOWN"),
-    "0.2.0": Release("47e5f8b", 2, "jepsen.cluster.local", "LEVEL_UNSUPPORTED"),
-    "0.3.0": Release("cb89fef9", 3, "jepsen.cluster.local", "LEVEL_UNSUPPORTED"),
-    "0.4.0": Release("b3c0a29b", 4, "jepsen.cluster.local", "LEVEL_UNSUPPORTED"),
-    "0.5.0": Release("3e99a204", 5, "jepsen.cluster.local", "LEVEL_UNSUPPORTED"),
-    "0.6.0": Release("db150570", 6, "jepsen.cluster.local", "LEVEL_UNSUPPORTED"),
-    "0.7.0": Release("fa13dead", 7, "jepsen.cluster.local", "LEVEL_UNSUPPORTED"),
-    "0.8.0": Release("5096a2d2", 8, "jepsen.cluster.local", "LEVEL_UNSUPPORTED"),
-}
+PREVIOUS_VERSION, PREVIOUS_COMMIT = "0.8.0", "5096a2d2"
 SNAPSHOTS = "[snapshots]\nentries = 200\nretained = 20\n"
 ALARM = "needs_attention|histories_disagree|command_in_doubt"
 
 
-def install(commit, tmp_path):
-    """Install the release at ``commit`` and return its directory. It uses this environment's dependencies."""
+def install(tmp_path):
+    """Install the previous release and return its directory. It uses this environment's dependencies."""
     archive = shutil.which("git") and subprocess.run(
-        ["git", "archive", commit], cwd=ROOT, capture_output=True, check=False
+        ["git", "archive", PREVIOUS_COMMIT], cwd=ROOT, capture_output=True, check=False
     )
     if not archive or archive.returncode:
-        pytest.skip(f"needs a git checkout with commit {commit}")
+        pytest.skip(f"needs a git checkout with commit {PREVIOUS_COMMIT}")
     source, target = tmp_path / "source", tmp_path / "release"
     source.mkdir()
     subprocess.run(["tar", "x"], input=archive.stdout, cwd=source, check=True)
     offline = ("--no-deps", "--no-index", "--no-build-isolation")
     subprocess.run([sys.executable, "-m", "pip", "install", "-q", *offline, "--target", target, source], check=True)
     return target
+
+
+def as_previous(installed, program):
+    """The command line ``program``, run with the previous release, which has its test cluster in another package."""
+    parts = (part.replace("fencepost.testing.cluster", "fencepost.jepsen.cluster") for part in program)
+    return ("env", f"PYTHONPATH={installed}", *parts)
 
 
 async def lead(cluster, node):

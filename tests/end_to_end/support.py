@@ -77,6 +77,12 @@ RaftState.reset_election_deadline = reset_election_deadline
 """
 """A prelude for one node. It does not wait for its timeout in a cluster's first election, or as the only voter."""
 
+MAJORITY_FOUNDS = """
+from fencepost.raft.core.state import RaftState
+RaftState.is_founding = False
+"""
+"""A prelude with which a majority founds a cluster, as up to 0.8.0."""
+
 
 def steady(definitions: str = LEDGER, *, first: str = "n1") -> dict[str, Any]:
     """Options for a cluster that elects ``first`` quickly, and changes its leader only when the test causes it."""

@@ -13,10 +13,10 @@ DEFINITIONS = "[snapshots]\nentries = 50\nretained = 5\n" + LEDGER
 IDS = [f"op-{number}" for number in range(300)]
 
 
-async def submit_all(cluster):
+async def submit_all(cluster, *, is_held=False):
     """Start the cluster, submit all commands, and return the set of their ``replayed`` flags."""
     cluster.start()
-    await cluster.ready(within_s=120)
+    await (cluster.release if is_held else cluster.ready)(within_s=120)
     async with cluster.client() as client:
         answers = []
         for start in range(0, len(IDS), 30):
@@ -57,4 +57,4 @@ async def test_archived_commands_survive_a_kill_and_a_restore_and_damage_is_repo
     assert volume.name in old.log_path("n1").read_text()
 
     await run("snapshot", "restore", "online", new.data_path("n1"), "--node", "n1", "--nodes", f"n1={new.peers['n1']}")
-    assert await submit_all(new) == {True}
+    assert await submit_all(new, is_held=True) == {True}

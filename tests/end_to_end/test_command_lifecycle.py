@@ -151,7 +151,7 @@ async def test_command_lifecycle_survives_two_failovers(
     assert await shell.lists("cancelled") == ["never"]
     assert await shell.lists("committed") == ["p2", "soon"]
 
-    # The bank is back. A redriven command keeps its id and attempt count, and moves to the end of its lane.
+    # The bank is back. A redriven command keeps its id, its attempt count and its place in its lane.
     down.unlink()
     discarded = await shell.types("command", "discard", "p3", "--note", "paid in cash")
     assert (discarded["did"], discarded["state"]) == ("discarded", "failed")
@@ -164,7 +164,7 @@ async def test_command_lifecycle_survives_two_failovers(
     assert (redriven["attempt"], redriven["result"]) == (3, {"attempt": 3})
     assert states(redriven)[-3:] == ["committed", "dispatched", "succeeded"]
     assert "the bank is back" in [step["note"] for step in redriven["history"]][-3]
-    assert calls.read_text().split() == ["p2", "p1"], "it took a new place in its lane"
+    assert calls.read_text().split() == ["p1", "p2"]
     replayed = await shell.types("submit", "bank", "pay", "{}", "--id", "p1", "--lane", "k")
     assert (replayed["replayed"], replayed["state"]) == (True, "succeeded")
 

@@ -45,7 +45,7 @@ def raises(owner, method, name):
 RAISING = """
 from fencepost.outbox.dispatch.dispatcher import Dispatcher
 from fencepost.raft.node.apply.machines import Applier
-from fencepost.outbox.service.submissions import ClientService
+from fencepost.api.service import NodeService
 from fencepost.storage.log.store import FileLogStore
 from fencepost.transport.peers.link import PeerLink
 raises(Applier, "apply", "apply")
@@ -53,7 +53,7 @@ raises(FileLogStore, "_collect", "log writer")
 raises(Dispatcher, "pump", "dispatcher")
 raises(Dispatcher, "_executed", "completion of an effect")
 raises(PeerLink, "_failed", "peer sender")
-raises(ClientService, "submit", "client port")
+raises(NodeService, "submit", "client port")
 """
 
 HANGING_DISK = """
@@ -100,7 +100,7 @@ async def test_component_exception_stops_the_node(make_cluster: Callable[..., Lo
             answer = asyncio.ensure_future(client.submit(credit(part), timeout_s=60))
             assert await cluster.exit_code("n1", within_s=10) == 1, part
             failed = [line for line in cluster.log_lines("n1") if line["event"] == "node failed"]
-            assert f"planted into {part}" in failed[-1]["error"]
+            assert (failed[-1]["error"], ", in act" in failed[-1]["exception"]) == ("RuntimeError", True)
             # After a restart without the fault, the command is executed exactly once.
             plant(cluster, "n1", "")
             cluster.start()
@@ -122,7 +122,7 @@ async def test_exception_while_sending_to_a_peer_stops_the_node(make_cluster: Ca
     cluster.kill(other)  # The kill makes the link to that node reconnect, which triggers the fault.
     assert await cluster.exit_code(broken, within_s=10) == 1
     lines = cluster.log_lines(broken)
-    assert [line for line in lines if line["event"] == "node failed" and "planted into peer sender" in line["error"]]
+    assert [line for line in lines if line["event"] == "node failed" and ", in act" in line["exception"]]
 
 
 @pytest.mark.scenario("S41")
@@ -138,7 +138,7 @@ async def test_exception_in_a_request_handler_gives_the_client_an_error(
         with pytest.raises(FencepostError):
             await client.submit(credit("during"), timeout_s=1)
         await eventually_async(
-            lambda: any("planted into client port" in str(line) for line in cluster.log_lines("n1")),
+            lambda: any(", in act" in line.get("exception", "") for line in cluster.log_lines("n1")),
             within_s=20,
             what="the error in the log",
         )

@@ -29,8 +29,9 @@ async def refused_by_every_node(cluster, client):
 async def test_credentials_survive_restore_and_recovery_and_secrets_never_leak(make_cluster, monkeypatch):
     cluster = make_cluster(**steady(), tls=True, environment={"FENCEPOST_NODE_LOG_LEVEL": "debug"})
     monkeypatch.chdir(cluster.folder)
-    cluster.start("n1", "n2")
+    cluster.start()
     await cluster.ready()
+    await cluster.stop("n3")
     token = (await command(cluster, "token create shop --role submit:led*")).strip()
     shop = Credentials(ca=cluster.folder / "tls/ca.crt", token=token)
     stolen = cluster.issue("laptop", "read", "submit")
@@ -63,7 +64,7 @@ async def test_credentials_survive_restore_and_recovery_and_secrets_never_leak(m
 
     async def check_access(operation_id):
         cluster.start("n1")
-        assert (await cluster.ready())["feature_level"] == SUPPORTED_LEVEL
+        assert (await cluster.release())["feature_level"] == SUPPORTED_LEVEL
         async with cluster.client(credentials=shop) as client:
             assert (await client.submit(credit(operation_id))).state == "succeeded"
             with pytest.raises(PermissionDenied, match="submit:mail"):

@@ -19,7 +19,7 @@ pytestmark = pytest.mark.endure
 APP = """
 import logging, os, pathlib
 from fencepost import Node, Outbox
-from fencepost.runtime.application.hosts import start as deferring
+from fencepost.application.web_servers import start as deferring
 
 logging.basicConfig(filename="log", level="INFO")
 deferring.CHILD_START_S = 0.3
@@ -32,7 +32,7 @@ async def app(scope, receive, send):
 IN_MAIN_ONLY = """
 if __name__ == "__main__":
     import uvicorn
-    from fencepost.runtime.application import hosts
+    from fencepost.application import hosts
 
     def hands_over(data_dir, decide=hosts.hands_over):
         a_worker_serves = pathlib.Path("serving").exists()

@@ -52,8 +52,9 @@ async def test_old_cluster_is_fenced_off_after_a_restore(
     assert restored.code == 0, restored.stderr
     assert restored.document()["incarnation"] == 2
     new.start()
-    leader = await new.ready()
+    leader = await new.leader()
     async with new.client() as client:
+        await client.release_cluster(unchecked=["ledger"])
         assert (await client.submit(credit("after", lane="a"))).state == "succeeded"
         # The restored log lacks this command, but the ledger recognizes it, so it is not executed again.
         again = await client.submit(credit("between", lane="a"))
@@ -100,7 +101,7 @@ async def test_recovered_node_refuses_the_old_incarnation_and_accepts_a_new_memb
     cluster.prepare("n4")
     address = cluster.prepare("n5", incarnation=2)
     cluster.start(survivor, kept, "n4", "n5")
-    leader = await cluster.ready()
+    leader = await cluster.release()
     assert (leader["node_id"], leader["incarnation"], leader["voters"]) == (survivor, 2, [survivor])
     assert int(leader["term"]) > int(status["term"])
 
@@ -185,7 +186,7 @@ async def test_wiped_majority_is_excluded_and_reported(make_cluster: Callable[..
 
 async def test_node_restored_from_another_backup_is_refused(make_cluster: Callable[..., LocalCluster]) -> None:
     cluster = make_cluster()
-    cluster.start("n1", "n2")
+    cluster.start()
     async with cluster.client(timeout_s=60) as client:
         for name in ("early", "late"):
             await client.submit(credit(name))
@@ -196,6 +197,7 @@ async def test_node_restored_from_another_backup_is_refused(make_cluster: Callab
         ran = await fencepost("snapshot", "restore", file, str(path), "--node", node, cwd=cluster.folder)
         assert ran.code == 0, ran.stderr
     cluster.start()
+    await cluster.release()
 
     async def reported():
         ran = await fencepost("status", "--endpoints", endpoints(cluster), "-o", "json", cwd=cluster.folder)

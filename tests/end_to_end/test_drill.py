@@ -3,7 +3,6 @@
 import os
 import sqlite3
 import subprocess
-import sys
 from pathlib import Path
 
 import psycopg
@@ -15,7 +14,6 @@ from fencepost.testing.cluster.local import node_command
 from ..cli.running import environment, run, run_json
 from ..servers.postgres import postgres, postgres_server  # noqa: F401 - fixtures
 from ..waiting import eventually
-from .releases import RELEASES, install
 from .sites import define, sql, stop, write_node
 
 pytestmark = pytest.mark.endure
@@ -72,22 +70,6 @@ def test_drill_uses_only_the_copy_whatever_addresses_it_is_given(site):
     assert (site.executed_by(site.real), site.claims(site.real)) == (1, claims)
     assert sql(site.real, "SELECT count(*), max(incarnation) FROM notes") == [(site.orders - 2, 1)]
     site.ok("live", "check", "health", "--strict")
-
-
-@pytest.mark.parametrize("site", ["sqlite", "pooler"], indirect=True)
-def test_living_node_of_0_6_is_seen_and_that_version_refuses_a_drill(site, tmp_path):
-    old = {"PYTHONPATH": str(install(RELEASES["0.6.0"].commit, tmp_path))}
-    site.single("data", "live", site.real, **old)
-    assert site.executed_by(site.real) == 1
-    site.back_up()
-    command = [sys.executable, "shop.py", "drill", site.addresses["n1"]]
-    variables = environment(SOURCE=site.real, LEDGER=site.real, **old)
-    started = subprocess.run(command, env=variables, capture_output=True, text=True, timeout=60, check=False)
-    assert "StorageFormatUnknown" in started.stderr
-    site.single("drill", "n1", site.real)
-    site.refused("n1", "shop")
-    site.refused("n1", "db")
-    assert site.executed_by(site.real) == 1
 
 
 @pytest.mark.parametrize("site", ["sqlite"], indirect=True)

@@ -8,9 +8,9 @@ import pytest
 
 from fencepost import FencepostError, Node, NodeSettings, SqliteMachine
 from fencepost.server.config.cluster_files import client_address, node_tables
-from fencepost.testing.cluster.local import free_peer_addresses
+from fencepost.testing.cluster.local import free_peer_addresses, node_command
 
-from .support import LEDGER, command, fencepost
+from .support import LEDGER, MAJORITY_FOUNDS, command, fencepost
 
 NAMES = ("n1", "n2", "n3")
 
@@ -53,7 +53,7 @@ async def test_embedded_founders_raise_the_way_to_join(tmp_path):
 
 @pytest.mark.endure
 async def test_servers_that_founded_a_second_cluster(make_cluster):
-    cluster = make_cluster()
+    cluster = make_cluster(commands=dict.fromkeys(("n2", "n3"), node_command(MAJORITY_FOUNDS)))
     folder, peers = cluster.folder, cluster.peers
     with_peers = {name: (folder / f"{name}.toml").read_text() for name in NAMES}
     own = node_tables(cluster.cluster_id, "n1", peers["n1"], cluster.endpoints["n1"], {})

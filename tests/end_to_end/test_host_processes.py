@@ -186,6 +186,7 @@ effects.async = {}
 NEEDS_A_SECRET = """
 [resources.api]
 kind = "http"
+guarantee = "keyed"
 url = "http://%s"
 authorization_file = "token"
 effects.post = {}

@@ -82,6 +82,9 @@ async def test_node_of_another_cluster_at_a_peer_address_is_refused(
         theirs.start()
         leader = await theirs.ready()
         await theirs.caught_up(int(leader["commit_index"]))
+        ours.start()
+        await ours.ready()
+        await ours.stop()
         # Point our n1 and n2 at the other cluster's n3.
         for node in ("n1", "n2"):
             path = ours.folder / f"{node}.toml"

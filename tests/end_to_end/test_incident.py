@@ -27,6 +27,7 @@ ORDERS_PER_S = 100
 PAYMENTS = """
 [resources.payments]
 kind = "http"
+guarantee = "keyed"
 url = "http://127.0.0.1:{port}"
 authorization_file = "token"
 backoff_max = "2s"

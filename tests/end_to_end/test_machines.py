@@ -12,8 +12,7 @@ from fencepost.testing.cluster.local import node_command
 
 from ..own_network import in_own_network
 from ..waiting import eventually_async
-from .machines import ADDRESSES, CLIENT_PORT, HOSTS, HTTP_PORT, PEER_PORT, Machines, end
-from .releases import RELEASES, install
+from .machines import CLIENT_PORT, HOSTS, HTTP_PORT, PEER_PORT, Machines, end
 from .support import LEDGER, STEADY
 
 pytestmark = [pytest.mark.slow, pytest.mark.servers]
@@ -132,61 +131,3 @@ async def test_every_node_takes_writes_behind_the_firewall_before_and_after_a_fa
             assert [(each["node_id"], each.get("error")) for each in seen["nodes"]] == [(each, None) for each in HOSTS]
         await site.fencepost("check health --strict")
         assert site.effects() == sorted(f"{way}-{key}" for way in ("submitted", "http", "cli") for key in keys)
-
-
-@pytest.mark.endure
-async def test_an_upgrade_from_a_leader_that_takes_no_forwarded_writes_finishes(request, tmp_path):
-    if not in_own_network(request):
-        return
-    installed = await asyncio.to_thread(install, RELEASES["0.7.0"].commit, tmp_path)
-    new = node_command()
-    old = ("env", f"PYTHONPATH={installed}", *new)
-
-    def start(node, program):
-        return site.start_node(node, *program, "node", "start", "--config", f"{node}.toml")
-
-    async def upgrade(node):
-        await site.fencepost(f"check quorum-critical {node}")
-        nodes[node].terminate()
-        assert await nodes[node].wait() == 0
-        nodes[node] = await start(node, new)
-        await site.fencepost(f"wait --for node={node}:caught-up --timeout 90s")
-        await site.ready(node)
-
-    async def strict_check(*, passes):
-        async def look():
-            check = json.JSONDecoder().raw_decode(await site.fencepost("check health --strict -o json", exits=None))[0]
-            return check.get("ok") == passes and check
-
-        return await eventually_async(look, within_s=90, what=f"a check whose ok is {passes}")
-
-    async with Site(tmp_path) as site:
-        await site.set_up(old)
-        for node in HOSTS:  # That release cannot run with Debian's hosts file.
-            hosts = tmp_path / f"{node}.hosts"
-            hosts.write_text(hosts.read_text().replace("127.0.1.1", ADDRESSES[node]))
-        nodes = {node: await start(node, old) for node in HOSTS}
-        for node in HOSTS:
-            await site.ready(node)
-        leader = (await site.cluster("n1"))["leader"]
-        first, second = HOSTS.keys() - {leader}
-
-        await upgrade(first)
-        [finding] = (await strict_check(passes=False))["findings"]
-        assert finding["name"] == first
-        assert f"cannot forward writes to the leader {leader} at {HOSTS[leader]}:{CLIENT_PORT}" in finding["message"]
-        assert (await site.http(first, "/readyz"))[0] == 200
-
-        opening = f"add rule inet manual input ip saddr {ADDRESSES[first]} tcp dport {CLIENT_PORT} accept"
-        await site.run(leader, "nft", opening)
-        await strict_check(passes=True)
-        await site.submit(first, "through-the-client-port")
-
-        await upgrade(second)
-        await strict_check(passes=False)
-        await upgrade(leader)
-        await site.fencepost("cluster upgrade")
-        await strict_check(passes=True)
-        for node in HOSTS:
-            await site.submit(node, node)
-        assert site.effects() == [*HOSTS, "through-the-client-port"]

@@ -11,7 +11,7 @@ from aiohttp import web
 from aiohttp.test_utils import TestServer as Server
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 
-from fencepost import Command, LevelTooLow, enqueue
+from fencepost import enqueue
 from fencepost.jepsen.rigs.nodes import LocalCluster
 from fencepost.testing.cluster.local import free_peer_addresses
 
@@ -28,6 +28,7 @@ kind = "sqlite"
 path = "shop.db"
 [resources.api]
 kind = "http"
+guarantee = "keyed"
 url = "{url}"
 [resources.api.effects.charge]
 path = "/charges/{{operation_id}}"
@@ -104,29 +105,3 @@ async def test_metadata_and_traces_arrive_from_every_submission_path(tmp_path, o
     assert {span.parent_span_id.hex() for span in outside.spans} == {"b7ad6b7169203331"}
     sent = sorted(each["traceparent"] for each in outside.headers.values())
     assert sent == sorted(f"00-{TRACE}-{span.span_id.hex()}-01" for span in outside.spans)
-
-
-async def test_metadata_is_refused_below_feature_level_3(tmp_path, outside):
-    definitions = DEFINITIONS.format(url=outside.url)
-    async with LocalCluster(tmp_path, nodes=["n1"], definitions=definitions, initial_level=2) as cluster:
-        await started(cluster, ("traced", {"traceparent": PARENT}), ("refused", {"user": "7"}), ("behind", None))
-        await called(outside, 1)
-        assert "traceparent" not in outside.headers["traced"]
-
-        async def refused():
-            with closing(sqlite3.connect(tmp_path / "shop.db", timeout=30)) as connection:
-                return connection.execute("SELECT 1 FROM fencepost_outbox WHERE error IS NOT NULL").fetchall()
-
-        await eventually_async(refused, within_s=30, what="the refusal of the second row")
-        async with cluster.client() as client:
-            command = Command("a", "api", "charge", metadata={"user": "7", "traceparent": PARENT})
-            with pytest.raises(LevelTooLow):
-                await client.submit(command)
-            await fencepost("cluster", "upgrade", "--yes", FENCEPOST_ENDPOINTS=cluster.endpoints["n1"])
-            await client.submit(command)
-        assert set(outside.headers) == {"traced", "a"}
-        assert outside.headers["a"]["traceparent"] == PARENT  # Without OpenTelemetry, the header is passed on as is.
-        with closing(sqlite3.connect(tmp_path / "shop.db", timeout=30)) as connection, connection:
-            repair = "UPDATE fencepost_outbox SET error = NULL WHERE error LIKE 'LEVEL_TOO_LOW%'"
-            assert connection.execute(repair).rowcount == 1
-        await called(outside, 4)

@@ -118,6 +118,7 @@ class HttpBank:
         self.definitions = f"""
             [resources.bank]
             kind = "http"
+            guarantee = "keyed"
             url = "{server.url}"
             key_quotes = false
             concurrency = {CONCURRENCY}

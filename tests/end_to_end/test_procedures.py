@@ -7,6 +7,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
+from fencepost.raft.core.level import FLOOR_LEVEL
 from fencepost.server.config.certificates import describe
 from fencepost.server.config.cluster_files import client_address
 
@@ -131,6 +132,7 @@ class Operator:
             data.rename(data.with_suffix(".old"))
             await self.run(f"snapshot restore {backup} {data} --node {node}")
         self.cluster.start()
+        await self.cluster.release()
         await self.resubmit()
 
     async def recover_lost_quorum(self, *new):
@@ -140,6 +142,7 @@ class Operator:
         await self.cluster.stop()
         await self.run(f"cluster recover --unsafe --data-dir {self.cluster.data_path('n1')} --yes")
         await self.start("n1")
+        await self.cluster.release()
         async with self.under_load():
             for node in new:
                 await self.add_node(node)
@@ -152,9 +155,7 @@ class Operator:
 
 
 async def test_the_manuals_procedures_never_lose_the_majority_or_a_command(make_cluster):
-    cluster = make_cluster(tls=True, initial_level=1, definitions=LEDGER)
-    for file in cluster.folder.glob("n?.toml"):
-        file.write_text(file.read_text().replace("[cluster]", "[cluster]\ninitial_level = 1"))
+    cluster = make_cluster(tls=True, initial_level=FLOOR_LEVEL, definitions=LEDGER)
     cluster.start()
     await cluster.all_ready(within_s=60)
     operator, backup = Operator(cluster), cluster.folder / "backup.snapshot"

@@ -298,7 +298,7 @@ def test_a_second_sigterm_does_not_cut_off_a_handler_in_a_worker_of_hypercorn(si
 # The worker stays in the hook that starts its node until the master's signal has reached it.
 HOLD = """
 import pathlib, signal, time, uwsgi
-from fencepost.runtime.application import hosts
+from fencepost.application import hosts
 
 def hold(*_):
     pathlib.Path("starting").touch()

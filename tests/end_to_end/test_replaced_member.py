@@ -7,6 +7,7 @@ import shutil
 import pytest
 
 from fencepost import __version__
+from fencepost.raft.core.level import FLOOR_LEVEL
 from fencepost.server.config.cluster_files import client_address
 from fencepost.testing.cluster.local import free_peer_addresses, node_command
 
@@ -189,7 +190,7 @@ async def without_majority(operator, dead, frozen, wiped, healthy):
 @pytest.mark.parametrize("embedded", [False, True], ids=["standalone", "embedded"])
 async def test_commands_go_by_the_members_with_one_dead_one_frozen_and_one_wiped(make_cluster, embedded):
     # The standalone cluster has a feature level to raise, and the embedded one has a machine.
-    options = {"command": node_command(APPLICATION)} if embedded else {"initial_level": 6}
+    options = {"command": node_command(APPLICATION)} if embedded else {"initial_level": FLOOR_LEVEL}
     cluster = make_cluster(nodes=("n1", "n2", "n3", "n4", "n5"), tls=True, definitions=DEFINITIONS, **options)
     cluster.start()
     await cluster.all_ready(within_s=120)

@@ -1,4 +1,4 @@
-"""Upgrades from earlier releases, installed from git: of a cluster under load, and of a ``Node.single``."""
+"""Upgrades from the previous release, installed from git: of a cluster under load, and of a ``Node.single``."""
 
 from __future__ import annotations
 
@@ -13,17 +13,14 @@ from contextlib import ExitStack, contextmanager
 import pytest
 
 from fencepost import __version__
-from fencepost.raft.core.level import FIRST_VERSIONS, SUPPORTED_LEVEL
+from fencepost.raft.core.level import FIRST_VERSIONS, FLOOR_LEVEL, SUPPORTED_LEVEL
 from fencepost.server.config.cluster_files import client_address
 from fencepost.testing.cluster.local import free_peer_addresses, node_command
-from fencepost.transport.tls.credentials import NodeCredentials
 
 from ..cli.running import run
 from ..deploy.files import tool
-from ..transport.certificates import Pki
-from ..transport.tls_helpers import greet
 from ..waiting import eventually, eventually_async
-from .releases import ALARM, RELEASES, SNAPSHOTS, digests_agree, install, lead
+from .releases import ALARM, PREVIOUS_VERSION, SNAPSHOTS, as_previous, digests_agree, install, lead
 from .support import CAMPAIGNS_FIRST, LEDGER, STEADY, audit, command, on_every_node, unfinished
 
 pytestmark = pytest.mark.endure
@@ -46,7 +43,7 @@ async def submit(client, holder=None):
 
 async def main(version, *endpoints):
     assert fencepost.__version__ == version, fencepost.__version__
-    if version == "0.1.0":
+    if not os.environ["TOKEN"]:
         async with fencepost.Client(endpoints, timeout_s=120) as client:
             return await submit(client)
     credentials = fencepost.Credentials(ca="tls/ca.crt", token=os.environ["TOKEN"])
@@ -109,74 +106,70 @@ async def logged(cluster, node, text, after=0):
 
 
 async def upgrade(cluster, level, old, new):
-    can_rise = level < SUPPORTED_LEVEL
-
     async def refused(reason):
-        if can_rise:
-            assert re.search(reason, await command(cluster, "cluster upgrade", 6))
+        assert re.search(reason, await command(cluster, "cluster upgrade", 6))
+
+    async def all_have(level):
+        await on_every_node(cluster, lambda status: status["feature_level"] == level)
 
     await command(cluster, f"snapshot save {cluster.folder}/backup")
     await replace(cluster, "n1", new, snapshot_from="n2")
+    await all_have(level)
     await lead(cluster, "n1")
-    await refused(f"supports only level {level}")
+    await all_have(FLOOR_LEVEL)
+    await refused(f"supports only level {FLOOR_LEVEL}")
     await replace(cluster, "n2", new, snapshot_from="n1")
-    await refused(f"n3,? supports only level {level}")
+    await refused(f"n3,? supports only level {FLOOR_LEVEL}")
     await replace(cluster, "n3", new, snapshot_from="n1")
-    if can_rise:
-        assert f"feature level {level} of {SUPPORTED_LEVEL}" in await command(cluster, "status")
+    assert f"feature level {FLOOR_LEVEL} of {SUPPORTED_LEVEL}" in await command(cluster, "status")
     await command(cluster, "check health --strict")
 
     await replace(cluster, "n1", old, snapshot_from="n2")
     await digests_agree(cluster)
     await lead(cluster, "n1")
     await digests_agree(cluster)
-    await replace(cluster, "n1", new, snapshot_from="n2")
+    await replace(cluster, "n2", old, snapshot_from="n1")
+    await replace(cluster, "n3", old, snapshot_from="n1")
+    await digests_agree(cluster)
+    await all_have(FLOOR_LEVEL)
+    for node, leader in ("n1", "n2"), ("n2", "n1"), ("n3", "n1"):
+        await replace(cluster, node, new, snapshot_from=leader)
 
     said = await command(cluster, "cluster upgrade")
-    assert (f"raised the feature level from {level} to {SUPPORTED_LEVEL}" in said) == can_rise
+    assert f"raised the feature level from {FLOOR_LEVEL} to {SUPPORTED_LEVEL}" in said
     await digests_agree(cluster)
-    await on_every_node(cluster, lambda status: status["feature_level"] == SUPPORTED_LEVEL)
+    await all_have(SUPPORTED_LEVEL)
     await command(cluster, "check health --strict")
     assert not re.search(ALARM, str([cluster.log_lines(node) for node in cluster.nodes]))
     for line in ("status", "member list", "check ready", "command show op-0-0"):
         await asyncio.to_thread(tool, *old, *line.split(), cwd=cluster.folder)
 
 
-async def refuses_tls(cluster):
-    pki = Pki(cluster.folder / "tls")
-    assert "too old for TLS" in await command(cluster, f"status --ca {pki.ca} --timeout 30s", 3)
-    (await greet(cluster.endpoints["n2"], NodeCredentials(pki.node(allow_plain=True)))).abort("it fell back to plain")
-
-
 @pytest.mark.requirement(107, 109, 133)
-@pytest.mark.parametrize("version", RELEASES)
-async def test_rolling_upgrade_can_be_reverted_until_the_level_is_raised(make_cluster, tmp_path, version):
-    """From 0.2.0 on, the client also uses TLS and an access token, and holds one lease throughout."""
-    release = RELEASES[version]
-    installed = await asyncio.to_thread(install, release.commit, tmp_path)
+@pytest.mark.parametrize("level", [FLOOR_LEVEL, 2, 1])
+async def test_rolling_upgrade_can_be_reverted_until_the_level_is_raised(make_cluster, tmp_path, level):
+    """A level below the floor is that of a cluster that never ran ``cluster upgrade``.
+
+    From level 2 on, the client also uses TLS and an access token, and holds one lease throughout.
+    """
+    installed = await asyncio.to_thread(install, tmp_path)
     new = node_command()
 
-    def released(program):
-        parts = (part.replace("jepsen.cluster.local", release.cluster_module) for part in program)
-        return ("env", f"PYTHONPATH={installed}", *parts)
-
-    old = released(new)
+    old = as_previous(installed, new)
     cluster = make_cluster(
         command=old,
-        commands={"n2": released(node_command(CAMPAIGNS_FIRST))},
-        initial_level=release.level,
-        tls=release.level > 1,
+        commands={"n2": as_previous(installed, node_command(CAMPAIGNS_FIRST))},
+        initial_level=level,
+        tls=level > 1,
         definitions=STEADY + SNAPSHOTS + LEDGER,
     )
     cluster.start()
-    assert (await cluster.all_ready(within_s=60)).get("feature_level", 1) == release.level
+    assert (await cluster.all_ready(within_s=60))["feature_level"] == level
     token = ""
-    if release.level == 1:
-        await refuses_tls(cluster)
-    else:
+    if level > 1:
         token = json.loads(await command(cluster, "token create shop --role submit --role scope -o json"))["token"]
     client = await asyncio.create_subprocess_exec(
-        *(sys.executable, "-P", "-c", CLIENT, version, *cluster.endpoints.values()),
+        *(sys.executable, "-P", "-c", CLIENT, PREVIOUS_VERSION, *cluster.endpoints.values()),
         cwd=cluster.folder,
         env={**os.environ, "PYTHONPATH": str(installed), "TOKEN": token},
         stdin=subprocess.PIPE,
@@ -184,7 +177,7 @@ async def test_rolling_upgrade_can_be_reverted_until_the_level_is_raised(make_cl
     )
     output = asyncio.create_task(client.stdout.read())
     try:
-        await upgrade(cluster, release.level, old, new)
+        await upgrade(cluster, level, old, new)
     except BaseException:
         if client.returncode is None:
             client.kill()
@@ -196,14 +189,13 @@ async def test_rolling_upgrade_can_be_reverted_until_the_level_is_raised(make_cl
     assert client.returncode == 0
     await cluster.caught_up((await cluster.leader())["commit_index"])
 
-    if release.level < SUPPORTED_LEVEL:
-        await cluster.stop("n3")
-        cluster.prepare("n4")
-        cluster.commands |= {"n3": old, "n4": old}
-        cluster.start("n3", "n4")
-        assert await cluster.exit_code("n3", within_s=60) == 2
-        await logged(cluster, "n3", release.refusal)
-        await logged(cluster, "n4", f"needs fencepost {FIRST_VERSIONS[SUPPORTED_LEVEL]}")
+    await cluster.stop("n3")
+    cluster.prepare("n4")
+    cluster.commands |= {"n3": old, "n4": old}
+    cluster.start("n3", "n4")
+    assert await cluster.exit_code("n3", within_s=60) == 2
+    await logged(cluster, "n3", "LEVEL_UNSUPPORTED")
+    await logged(cluster, "n4", f"needs fencepost {FIRST_VERSIONS[SUPPORTED_LEVEL]}")
 
     await cluster.stop()
     found = audit(cluster, acknowledged, voters=("n1", "n2", "n3"))
@@ -211,8 +203,8 @@ async def test_rolling_upgrade_can_be_reverted_until_the_level_is_raised(make_cl
     assert sorted(row[0] for row in found.entries) == sorted(acknowledged)
 
 
-def test_single_node_is_upgraded_with_its_old_tables_and_raises_no_alarm(tmp_path):
-    installed, charged, orders = install(RELEASES["0.4.0"].commit, tmp_path), tmp_path / "charged", []
+def test_single_node_is_upgraded_and_goes_back_until_the_level_is_raised(tmp_path):
+    installed, charged, orders = install(tmp_path), tmp_path / "charged", []
     charged.touch()
 
     def cli(line):
@@ -221,9 +213,10 @@ def test_single_node_is_upgraded_with_its_old_tables_and_raises_no_alarm(tmp_pat
         return result.output
 
     @contextmanager
-    def shop(version, tables):
+    def shop(tables, *, previous=False):
+        version = PREVIOUS_VERSION if previous else __version__
         program = [sys.executable, "-P", "-c", SHOP, version, address, tables]
-        env = os.environ | ({} if version == __version__ else {"PYTHONPATH": str(installed)})
+        env = os.environ | ({"PYTHONPATH": str(installed)} if previous else {})
         with (tmp_path / "log").open("a") as log:
             streams = {"stdin": subprocess.PIPE, "stdout": log, "stderr": log}
             with subprocess.Popen(program, cwd=tmp_path, env=env, text=True, **streams) as process:
@@ -238,17 +231,18 @@ def test_single_node_is_upgraded_with_its_old_tables_and_raises_no_alarm(tmp_pat
 
     with ExitStack() as stack:
         address = free_peer_addresses(["n1"], reserved=stack)["n1"]
-        with shop("0.4.0", "create") as application:
+        with shop("create", previous=True) as application:
             print("scheduled", file=application)
             order(application, "before")
-        with shop(__version__, "keep") as application:
-            order(application, "old-tables")
-            assert "source init" in cli("status")
-        with shop(__version__, "create") as application:
-            order(application, "new-tables")
+        with shop("keep") as application:
+            order(application, "upgraded")
+        with shop("keep", previous=True) as application:
+            order(application, "back")
+        with shop("create") as application:
+            order(application, "upgraded-again")
             cli("cluster upgrade")
             order(application, "new-level")
-        with shop(__version__, "keep") as application:
+        with shop("keep") as application:
             order(application, "restarted")
             assert "source init" not in cli("status")
             assert json.loads(cli("command show scheduled -o json"))["state"] == "committed"

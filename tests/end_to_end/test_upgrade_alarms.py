@@ -1,4 +1,4 @@
-"""A rolling upgrade from the last releases, under load and as docs/upgrade.md has it, raises no alarm."""
+"""A rolling upgrade from the previous release, under load and as docs/upgrade.md has it, raises no alarm."""
 
 import asyncio
 import json
@@ -15,12 +15,12 @@ from pathlib import Path
 import pytest
 
 from fencepost import enqueue
-from fencepost.raft.core.level import SUPPORTED_LEVEL
+from fencepost.raft.core.level import FLOOR_LEVEL, SUPPORTED_LEVEL
 from fencepost.testing.cluster.local import node_command
 
 from ..deploy.files import tool
 from ..waiting import eventually_async
-from .releases import ALARM, RELEASES, SNAPSHOTS, digests_agree, install, lead
+from .releases import ALARM, SNAPSHOTS, as_previous, digests_agree, install, lead
 from .support import STEADY, command, on_every_node, read_table
 
 pytestmark = pytest.mark.endure
@@ -40,15 +40,10 @@ DEFINITIONS = {"server": LEDGER + SOURCE, "machine": "", "store": "", "outbox": 
 ROWS_AHEAD = 16
 
 
-@pytest.fixture(scope="module", params=["0.6.0", "0.7.0"])
-def release(request):
-    return RELEASES[request.param]
-
-
 @pytest.fixture(scope="module")
-def released(release, tmp_path_factory):
-    """What to put before a program, so that it runs with that release."""
-    return "env", f"PYTHONPATH={install(release.commit, tmp_path_factory.mktemp('release'))}"
+def released(tmp_path_factory):
+    """Turns a command line into one that runs with the previous release."""
+    return partial(as_previous, install(tmp_path_factory.mktemp("release")))
 
 
 def insert_rows(path, names):
@@ -101,7 +96,7 @@ async def each_ending_is_reported_once(folder, kind, names):
     assert set(found.values()) == {1}
 
 
-async def upgrade(cluster, level, new, old_cli, *, has_source):
+async def upgrade(cluster, new, old_cli):
     async def healthy_with_leader(node):
         await lead(cluster, node)
         await cluster.all_ready(within_s=60)
@@ -123,10 +118,7 @@ async def upgrade(cluster, level, new, old_cli, *, has_source):
         await healthy_with_leader(node)
         await healthy_with_leader("n2" if node == "n1" else "n3")
         await digests_agree(cluster)
-    if has_source:
-        await asyncio.to_thread(tool, *node_command(), *init_source(cluster))
-        await healthy_with_leader("n3")
-    assert f"from {level} to {SUPPORTED_LEVEL}" in await command(cluster, "cluster upgrade")
+    assert f"from {FLOOR_LEVEL} to {SUPPORTED_LEVEL}" in await command(cluster, "cluster upgrade")
     (cluster.folder / "upgraded").touch()
     await on_every_node(cluster, lambda status: status["feature_level"] == SUPPORTED_LEVEL)
     await healthy_with_leader("n3")
@@ -172,31 +164,30 @@ def init_source(cluster):
     return "source", "init", "app", "--config", str(cluster.folder / "n1.toml")
 
 
-@pytest.mark.parametrize("kind", DEFINITIONS)
-async def test_rolling_upgrade_under_load_raises_no_alarm(make_cluster, release, released, kind):
+@pytest.mark.parametrize(
+    ("kind", "level"), [*((kind, FLOOR_LEVEL) for kind in DEFINITIONS), ("server", 4), ("store", 6)]
+)
+async def test_rolling_upgrade_under_load_raises_no_alarm(make_cluster, released, kind, level):
     """A server takes rows from a source, and has a follow-up for each. An embedding program has callers on every node,
     and a machine in memory, a store that gets endings, or an outbox with a source and follow-ups. Once the level has
-    risen, the store also uses a timer and SQL that 0.6.0 refuses.
+    risen, the store also uses a timer and the time in SQL.
     """
     new = node_command() if kind == "server" else (sys.executable, "-P", str(PROGRAM), kind, str(os.getpid()))
-    old_cli, has_source = (*released, *node_command()), kind in ("server", "outbox")
-    # As with NodeSettings, the files name no level, and so the cluster raises its own when it is founded.
+    old_cli, has_source = released(node_command()), kind in ("server", "outbox")
     cluster = make_cluster(
-        command=(*released, *new), initial_level=1, definitions=STEADY + SNAPSHOTS + DEFINITIONS[kind]
+        command=released(new), initial_level=level, definitions=STEADY + SNAPSHOTS + DEFINITIONS[kind]
     )
     if has_source:
         await asyncio.to_thread(tool, *old_cli, *init_source(cluster))
     cluster.start()
-    await on_every_node(cluster, lambda status: status["feature_level"] == release.level)
+    await on_every_node(cluster, lambda status: status["feature_level"] == level)
     names, stopping = [], asyncio.Event()
     async with asyncio.TaskGroup() as load:
         if has_source:
             load.create_task(write_orders(cluster.folder, names, stopping))
         await cluster.all_ready(within_s=60)
-        # The check of 0.6.0 does not wait for a new leader's first facts, so it can fail after any hand-over.
-        programs = [old_cli, node_command()] if release.level >= 7 else [node_command()]
-        checks = load.create_task(watch_health(cluster, programs, stopping))
-        await upgrade(cluster, release.level, new, old_cli, has_source=has_source)
+        checks = load.create_task(watch_health(cluster, [old_cli, node_command()], stopping))
+        await upgrade(cluster, new, old_cli)
         stopping.set()
 
     if kind == "store":

@@ -16,10 +16,11 @@ pytestmark = [pytest.mark.slow, pytest.mark.servers, pytest.mark.scenario("S33")
 async def test_ids_and_deadlines_survive_a_leader_with_a_wrong_clock(make_cluster, days):
     wrong = f"import time; time.time_ns = lambda real=time.time_ns: real() + {days} * 86_400 * 10**9"
     cluster = make_cluster(**steady(first="n2"))
-    cluster.commands["n1"] = node_command(wrong)
-    cluster.start("n2", "n3")
+    cluster.start()
     async with cluster.client() as client:
         await client.submit(credit("first"))
+        await cluster.stop("n1")
+        cluster.commands["n1"] = node_command(wrong)
         cluster.start("n1")
         leader = await cluster.ready()
         await cluster.caught_up(leader["applied_index"])

@@ -1,4 +1,4 @@
-"""An embedding program that keeps its own cluster busy until SIGTERM. It runs on 0.6.0 too.
+"""An embedding program that keeps its own cluster busy until SIGTERM. It runs on the previous release too.
 
 Its arguments are ``machine``, ``store`` or ``outbox`` and, last, the node's file. It lists what was acknowledged.
 A store uses what needs feature level 7 once the file ``upgraded`` exists. No program proposes once ``quiet`` exists.
@@ -20,7 +20,11 @@ from pathlib import Path
 import msgspec
 
 import fencepost
-from fencepost.testing.cluster.local import end_with_parent
+
+try:
+    from fencepost.testing.cluster.local import end_with_parent
+except ModuleNotFoundError:  # The previous release has it in another package.
+    from fencepost.jepsen.cluster.local import end_with_parent
 
 CONFIGURATION = Path(sys.argv[-1])
 ACKNOWLEDGED = CONFIGURATION.with_suffix(".acknowledged")
@@ -72,7 +76,7 @@ class Remind(msgspec.Struct, tag=True):
 
 letters = fencepost.Outbox()
 letters.handlers("post", guarantee="keyed")
-remind = letters.timer(Remind) if hasattr(letters, "timer") else None  # 0.6.0 has no timers.
+remind = letters.timer(Remind)
 
 
 @letters.effect(resource="post", on_end=Sent)

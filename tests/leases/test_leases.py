@@ -9,6 +9,7 @@ import pytest
 from fencepost import Busy, CommandInvalid, LeaseLost, NotLeader, ScopeHeld, TooLarge, WrongState
 from fencepost.api.handlers import leases as holder_calls
 from fencepost.base.units import MILLISECOND, SECOND
+from fencepost.jepsen.proof.releasing import release
 from fencepost.jepsen.sim.node import DATA_DIRECTORY
 from fencepost.jepsen.sim.quiet import logging_to
 from fencepost.jepsen.sim.settings import DiskSettings, NetworkSettings
@@ -419,6 +420,7 @@ def test_restore_ends_held_leases_and_later_grants_have_higher_tokens(world):
         world.kill(name)
     force_recovery(DATA_DIRECTORY, lambda _: recovered_configuration("n1", {}, ()), disk=world.hosts["n1"].disk)
     world.start("n1")
+    release(world)
     world.run_until(lambda: new.leader)
     assert (old.cancelled, old.leader.expires_in_s, new.leader.token.incarnation) == (True, 0, 2)
 
@@ -432,6 +434,7 @@ def test_holder_gives_up_at_once_if_the_recovered_cluster_does_not_know_its_leas
     world.kill("n3")
     force_recovery(DATA_DIRECTORY, lambda _: recovered_configuration("n1", {}, ()), disk=world.hosts["n1"].disk)
     world.start("n1")
+    release(world)
     world.elect()
     world.run_for(SECOND)
     assert old.cancelled
@@ -528,8 +531,8 @@ def test_scopes_are_listed_in_pages_and_invalid_calls_are_refused(world):
 
 def test_halted_cluster_lets_nobody_hold_a_scope(world):
     holder, waiter = Worker(world, "holder"), Worker(world, "waiter")
-    service = world.leader().service
-    service.policy.sources().halt = lambda: Cause("this log is an older copy", "")
+    sources = world.leader().sources
+    sources.halt = lambda: Cause("this log is an older copy", "")
     saving = holder.process.spawn(holder.leader.save(b"lost"))
     newcomer = Worker(world, "newcomer", "free")
     with pytest.raises(Busy, match="halted: this log is an older copy"):
@@ -539,6 +542,6 @@ def test_halted_cluster_lets_nobody_hold_a_scope(world):
         result(world, saving)
     world.run_for(15 * SECOND)
     assert (waiter.leader, newcomer.leader) == (None, None)
-    service.policy.sources().halt = lambda: None
+    sources.halt = lambda: None
     world.run_until(lambda: waiter.leader and newcomer.leader)
     assert waiter.leader.checkpoint == b""

@@ -20,7 +20,7 @@ SCHEMA = "CREATE TABLE t (a)"
 PROGRAM = """
 from dataclasses import dataclass
 from fencepost import SqliteMachine
-from fencepost.runtime.embedding.applying.builds import build_of
+from fencepost.machines.applying.builds import build_of
 from fencepost.api.proposals.codec import MsgpackCodec
 
 FEE = 1

@@ -7,13 +7,9 @@ import pytest
 from structlog.testing import capture_logs
 
 from fencepost import OutcomeUnknown, ProposalRetention
-from fencepost.api.handlers.levels import FeatureLevels
-from fencepost.api.proposals.envelope import Envelope, as_resent, encode_envelope
-from fencepost.base.levels import RESENT_LEVEL
 from fencepost.base.operation_ids import new_operation_id
 from fencepost.base.units import SECOND
 from fencepost.machines.id_window import TIMEOUT_MAX_S
-from fencepost.server import assembly
 from fencepost.server.http.metrics import scrape
 from fencepost.testing import Cluster
 
@@ -120,25 +116,6 @@ async def test_a_machine_on_disk_refuses_a_retry_whose_id_is_forgotten_also_in_a
         for node in cluster.nodes.values():
             assert await node.read(int) == 105
             assert node._started.server.staging.applier.ids.find("once") is None
-
-
-@simulated
-async def test_own_retry_gets_the_first_result_below_the_level_of_resent_entries(monkeypatch):
-    older = {"initial_level": RESENT_LEVEL - 1}
-    monkeypatch.setattr(assembly, "FeatureLevels", lambda *a, **k: FeatureLevels(*a, **k | older))
-    async with Cluster(3, machine=Counters, retention=FEW) as cluster:
-        assert (await lose_an_answer(cluster, FEW.ids - 1)).result().replayed
-
-
-@simulated
-async def test_a_resent_entry_stays_out_of_a_log_that_an_older_release_may_read(monkeypatch):
-    older = {"initial_level": RESENT_LEVEL - 1}
-    monkeypatch.setattr(assembly, "FeatureLevels", lambda *a, **k: FeatureLevels(*a, **k | older))
-    async with Cluster(1, machine=Counters) as cluster:
-        node = cluster.nodes[await cluster.leader()]
-        await node.propose(Add("a", 1))
-        entry, gate = encode_envelope(Envelope("a", FEW, b"")), node._started.server.verdicts.gate
-        assert (gate.admits(entry), gate.admits(as_resent(entry, 1))) == (True, False)
 
 
 async def fill(node, ids="abcde", pause_s=0.0, **options):

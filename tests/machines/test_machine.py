@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from fencepost import ConfigurationError, Retention
+from fencepost import ConfigurationError, ProposalRetention
 from fencepost.api.proposals.codec import MsgpackCodec, checked
 from fencepost.api.proposals.envelope import (
     SNAPSHOT_MAGIC,
@@ -42,7 +42,7 @@ def embedded(machine: Any = None) -> EmbeddedMachine[Any, Any]:
     return EmbeddedMachine(machine, *codecs_of(machine))
 
 
-def proposal(name: str, by: int = 1, id: str = "", retention: Retention = Retention()) -> bytes:  # noqa: B008 - a value
+def proposal(name: str, by: int = 1, id: str = "", retention: ProposalRetention = ProposalRetention()) -> bytes:  # noqa: B008 - a value
     return encode_envelope(Envelope(id, retention if id else None, COMMANDS.encode(Add(name, by))))
 
 
@@ -80,13 +80,13 @@ def test_proposal_without_id_is_not_deduplicated() -> None:
 @pytest.mark.parametrize(
     ("retention", "left"),
     [
-        (Retention(ids=3), ["7", "8", "9"]),
-        (Retention(result_bytes=2), ["8", "9"]),  # Each result has one byte.
-        (Retention(seconds=1), ["8", "9"]),
-        (Retention(ids=1, result_bytes=1, seconds=1), ["9"]),
+        (ProposalRetention(ids=3), ["7", "8", "9"]),
+        (ProposalRetention(result_bytes=2), ["8", "9"]),  # Each result has one byte.
+        (ProposalRetention(seconds=1), ["8", "9"]),
+        (ProposalRetention(ids=1, result_bytes=1, seconds=1), ["9"]),
     ],
 )
-def test_ids_expire_by_count_size_and_age(retention: Retention, left: list[str]) -> None:
+def test_ids_expire_by_count_size_and_age(retention: ProposalRetention, left: list[str]) -> None:
     machine = embedded()
     for number in range(1, 10):
         say(machine, number, proposal("a", 1, str(number), retention))
@@ -98,7 +98,7 @@ def test_retention_limits_come_from_the_proposal() -> None:
     machine = embedded()
     for number in range(1, 5):
         say(machine, number, proposal("a", 1, str(number)))
-    say(machine, 5, proposal("a", 1, "5", Retention(ids=2)))
+    say(machine, 5, proposal("a", 1, "5", ProposalRetention(ids=2)))
     assert len(machine.ids) == 2
 
 
@@ -109,7 +109,7 @@ def seven(milliseconds: int) -> str:
 def test_a_uuid7_id_old_enough_to_have_expired_is_refused() -> None:
     counters = Counters()
     machine = embedded(counters)
-    one = Retention(ids=1)
+    one = ProposalRetention(ids=1)
     say(machine, 1, proposal("a", 1, seven(1000), one))
     say(machine, 2, proposal("a", 1, seven(2000), one))
     expired = say(machine, 3, proposal("a", 1, seven(1000), one))
@@ -125,7 +125,7 @@ def test_a_uuid7_id_old_enough_to_have_expired_is_refused() -> None:
 def test_an_expired_uuid7_from_a_fast_clock_blocks_new_ids_only_briefly() -> None:
     counters = Counters()
     machine = embedded(counters)
-    one = Retention(ids=1)
+    one = ProposalRetention(ids=1)
     say(machine, 1, proposal("a", 1, seven(5000), one))
     say(machine, 2, proposal("b", 1, seven(2000), one))
     assert say(machine, 3, proposal("a", 1, seven(5000), one)).status == Status.EXPIRED
@@ -169,7 +169,7 @@ def test_accepted_proposal_can_be_applied(noise: bytes, at: int, replaced: int) 
 
 
 def test_was_applied_works_after_restore() -> None:
-    machine, three = embedded(), Retention(ids=3)
+    machine, three = embedded(), ProposalRetention(ids=3)
     entries = [proposal("a", 1, id, three) for id in ("p", "p", "q", "q", "r", "s", "r")] + [proposal("a")]
     for index, data in enumerate(entries, 1):
         say(machine, index, data)
@@ -186,11 +186,13 @@ def test_was_applied_works_after_restore() -> None:
 
 def test_machine_or_codec_error_names_the_entry() -> None:
     machine = embedded()
-    with pytest.raises(CannotApply, match=r"entry 7 cannot be applied .*cannot take it") as raised:
+    with pytest.raises(CannotApply, match=r"entry 7 cannot be applied \(RuntimeError\)") as raised:
         machine.apply(entry(7, proposal("poison", 1, "x")))
+    assert raised.value.error == "RuntimeError: cannot take it"
     assert (type(raised.value.__cause__), raised.value.is_clean) == (RuntimeError, False)
-    with pytest.raises(Exception, match="Expected"):
+    with pytest.raises(CannotApply, match="ValidationError") as raised:
         machine.apply(entry(8, encode_envelope(Envelope("", None, b"\x01"))))
+    assert "Expected" in raised.value.error
     assert len(machine.ids) == 0
 
 
@@ -383,5 +385,5 @@ def test_unresolvable_annotations_are_refused() -> None:
 
 def test_restored_results_count_towards_size_limit() -> None:
     ids = Ids([Remembered("a", b"", 1, 1, 1, 0, b"xx", ""), Remembered("b", b"", 2, 1, 2, 0, b"x", "")])
-    ids.remember(Remembered("c", b"", 3, 1, 3, 0, b"", ""), Retention(result_bytes=1))
+    ids.remember(Remembered("c", b"", 3, 1, 3, 0, b"", ""), ProposalRetention(result_bytes=1))
     assert [record.operation_id for record in ids.records()] == ["b", "c"]

@@ -12,7 +12,7 @@ from structlog.testing import capture_logs
 
 from fencepost import CommandInvalid, FencepostError, Node
 from fencepost.api.proposals.codec import MsgpackCodec
-from fencepost.api.proposals.envelope import Envelope, Retention, Status, encode_envelope
+from fencepost.api.proposals.envelope import Envelope, ProposalRetention, Status, encode_envelope
 from fencepost.api.proposals.fields import Fields
 from fencepost.cli.commands.health.status_notes import node_notes
 from fencepost.machines.applying.applier import SAMPLE_EVERY_NS
@@ -58,7 +58,7 @@ async def test_a_node_whose_snapshot_fails_goes_on_and_names_the_cause(tmp_path,
             lambda: node.status.snapshot_error, within_s=20, what="the failure of a snapshot"
         )
         assert error.startswith(f"{machine.__name__}.snapshot()")
-        assert cause in error
+        assert error.endswith("Error")  # The text of the exception is only for the caller of the backup.
         async with cluster.client() as client:
             status = await client.status()
             assert [note for note in node_notes(status, status.findings) if error in note]
@@ -122,7 +122,7 @@ def test_a_result_that_its_codec_encodes_as_text_leaves_the_snapshot_readable():
 
     commands, _ = codecs_of(Counters())
     machine, restored = (EmbeddedMachine(Counters(), commands, Text()) for _ in range(2))
-    data = encode_envelope(Envelope("id", Retention(), commands.encode(Add("a", 1))))
+    data = encode_envelope(Envelope("id", ProposalRetention(), commands.encode(Add("a", 1))))
     machine.apply(Entry(index=1, term=1, kind=EntryKind.EMBEDDED, time_ns=0, data=data))
     restored.restore(machine.snapshot())
     assert restored.ids.find("id").status == Status.RESULT_LOST
@@ -309,15 +309,6 @@ def test_a_node_that_has_every_admitted_field_looks_for_dropped_ones_only_in_sam
             return dropped(logs)
 
     assert simulate(run()) == [["fee"]]
-
-
-def test_a_leader_of_an_older_release_gets_the_plain_entry(monkeypatch):
-    async def run():
-        async with Cluster(3, machine=Counters) as cluster:
-            return (await cluster.nodes[await cluster.follower()].propose(Add("a", 1))).result
-
-    monkeypatch.setattr("fencepost.machines.applying.applier.unwrap", lambda data: (data, None))
-    assert simulate(run()) == 1
 
 
 def test_a_proposal_of_an_older_release_is_accepted_with_a_warning():

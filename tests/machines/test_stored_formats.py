@@ -2,8 +2,8 @@
 
 from fencepost.api.proposals.envelope import (
     Delivery,
+    ProposalRetention,
     Resent,
-    Retention,
     as_resent,
     decode_envelope,
     encode_envelope,
@@ -27,14 +27,16 @@ def test_ending_has_its_origin_as_a_last_field():
 def test_resent_proposal_has_the_index_as_a_fourth_field():
     resent = as_resent(b"fpe\x01\x93\xa1a\x93\x01\x02\x03\xc4\x01c", 9)
     assert resent == b"fpe\x01\x94\xa1a\x93\x01\x02\x03\xc4\x01c\x09"
-    assert decode_envelope(resent) == Resent("a", Retention(1, 2, 3), b"c", 9)
+    assert decode_envelope(resent) == Resent("a", ProposalRetention(1, 2, 3), b"c", 9)
 
 
 def forgetting(*, at_level_7):
     """The id of entry 5 has expired, and that of entry 9 is remembered."""
     ids = Ids()
     for index in (5, 9):
-        ids.remember(Remembered(str(index), b"", index, 1, 7, 0, b"", ""), Retention(ids=1), keeps_ids=at_level_7)
+        ids.remember(
+            Remembered(str(index), b"", index, 1, 7, 0, b"", ""), ProposalRetention(ids=1), keeps_ids=at_level_7
+        )
     return ids
 
 

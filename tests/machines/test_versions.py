@@ -70,6 +70,7 @@ async def test_a_member_that_has_run_holds_back_a_cluster_without_commands():
         assert (await fleet.nodes["n1"].propose("a")).result == 1
 
 
+@pytest.mark.usefixtures("majority_founds")
 @pytest.mark.parametrize(("founders", "present"), [(1, 1), (3, 2), (3, 3)])
 @simulated
 async def test_a_new_cluster_has_its_version_before_its_first_command_and_read(founders, present):

@@ -52,16 +52,21 @@ STATE_MAY_USE = CORE_MAY_USE | {
     *("bisect", "functools", "heapq", "itertools", "math", "operator", "struct"),
 }
 PURE = {
+    # The first match decides. The index is part of state machines, and reads only ``sys.byteorder``.
+    "raft.core.id_index": STATE_MAY_USE | {"array", "sys", "xxhash"},
     **dict.fromkeys(("base.errors", "base.token", "base.units"), CORE_MAY_USE),
     "raft.core": CORE_MAY_USE | {"msgspec"},
-    "outbox.state": STATE_MAY_USE,
+    "outbox.state": STATE_MAY_USE | {"re"},
     "base.values": STATE_MAY_USE | {"contextlib", "decimal", "re", "shlex"},
 }
 """The libraries that the pure parts may use. Other parts may use any, except those that ONLY_IN reserves."""
-ONLY_IN = {"click": "cli", "rich": "cli", "uvloop": "cli", "prometheus_client": "runtime"}
+ONLY_IN = {"click": "cli", "rich": "cli", "uvloop": "cli", "prometheus_client": "server"}
 ONLY_THESE = {
     ("raft.core", "base"): ("base.errors", "base.token", "base.units"),
     ("transport", "outbox.state"): ("outbox.state.codec", "outbox.state.command_state"),
+    ("client", "outbox.state"): ("outbox.state.codec", "outbox.state.command_state", "outbox.state.on_end"),
+    # The first is the dispatcher's interface for sources. The others are tools, which hold none of its state.
+    ("sources", "outbox.dispatch"): tuple(f"outbox.dispatch.{x}" for x in ("sources", "proposing", "health", "calls")),
 }
 """For an importer and a package, the only modules of that package that the importer may use."""
 APPLICATIONS = (
@@ -86,9 +91,9 @@ def complaint(found: Import) -> str | None:
     if found.inside:
         return _complaint_inside(found)
     library = found.imported.split(".")[0]
-    for part, allowed in PURE.items():
-        if _within(found.importer, part) and library not in allowed:
-            return f"{part} is pure and may not use {found.imported}"
+    part = next((each for each in PURE if _within(found.importer, each)), None)
+    if part and library not in PURE[part]:
+        return f"{part} is pure and may not use {found.imported}"
     if library in ONLY_IN and not _within(found.importer, ONLY_IN[library]):
         return f"{library} belongs to {ONLY_IN[library]}"
     return None

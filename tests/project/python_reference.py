@@ -18,6 +18,8 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from .python_tasks import ERRORS, TASKS, Task
+
 MODULES = ("fencepost", "fencepost.guards", "fencepost.testing", "fencepost.plugin")
 WIDTH = 100
 _SELF_EVIDENT = {"__init__", "__new__", "__call__"}
@@ -104,24 +106,52 @@ def undocumented() -> Iterator[str]:
 # -- markdown ----------------------------------------------------------------------------------------
 
 
+def sections() -> Iterator[tuple[Task, list[str]]]:
+    """Each task with its names. A public name without a task raises, so that the page cannot leave one out."""
+    unplaced = {module: dict(_exports(module)) for module in MODULES}
+    for task in TASKS:
+        names, left = task.names.split(), unplaced[task.module]
+        if task is ERRORS:
+            names += [name for name, value in left.items() if _is_error(value) and name not in _placed(task.module)]
+        if wrong := [name for name in names if name not in left]:
+            raise ValueError(f"python_tasks.py lists {wrong} twice, or {task.module} does not export them")
+        unplaced[task.module] = {name: value for name, value in left.items() if name not in names}
+        yield task, names
+    if missing := [f"{module}.{name}" for module, left in unplaced.items() for name in left]:
+        raise ValueError(f"give {missing} a task in python_tasks.py")
+
+
+def _placed(module: str) -> set[str]:
+    return {name for task in TASKS if task.module == module for name in task.names.split()}
+
+
+def _is_error(value: Any) -> bool:
+    return inspect.isclass(value) and issubclass(value, BaseException)
+
+
 def page() -> Iterator[str]:
     yield "# Python API\n"
-    yield "These are all the public names. For an introduction, see [Python](../python.md).\n"
-    for module in MODULES:
-        yield f"## {module}\n"
-        if module != "fencepost":
-            yield _markdown(ast.get_docstring(_source(module)))
-        for name, value in _exports(module):
-            yield f"### {name}\n"
-            definition = _find(module, name)
-            if definition.name != name:
-                yield f"Another name for `{definition.name}`.\n"
-            elif inspect.isclass(value):
-                yield from _class(value, definition)
-            else:
-                if isinstance(definition.node, Function):
-                    yield _signature(name, definition.node)
-                yield _markdown(definition.doc)
+    yield "These are all the public names, by task. They are in `fencepost`, unless their section names a module.\n"
+    yield "".join(f"- [{task.title}](#{task.title.lower().replace(' ', '-')})\n" for task in TASKS)
+    for task, names in sections():
+        yield f"## {task.title}\n"
+        yield task.text + "\n"
+        if task.module != "fencepost":
+            doc = ast.get_docstring(_source(task.module))
+            yield f"These names are in `{task.module}`. {_markdown(doc)}"
+        for name in names:
+            yield from _entry(task.module, name)
+
+
+def _entry(module: str, name: str) -> Iterator[str]:
+    yield f"### {name}\n"
+    value, definition = getattr(import_module(module), name), _find(module, name)
+    if inspect.isclass(value):
+        yield from _class(value, definition)
+    else:
+        if isinstance(definition.node, Function):
+            yield _signature(name, definition.node)
+        yield _markdown(definition.doc)
 
 
 def _class(cls: type, definition: Definition) -> Iterator[str]:

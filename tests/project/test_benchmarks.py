@@ -11,7 +11,6 @@ from pathlib import Path
 
 import pytest
 
-from ..end_to_end.releases import RELEASES, install
 from .run_benchmark import run
 from .tree import ROOT
 
@@ -185,12 +184,6 @@ def test_another_checkout_is_measured_with_its_own_code(tmp_path: Path) -> None:
     options = "--rounds", "1", "--seconds", "0.2", "--callers", "8", "--beside", str(tmp_path / "other")
     assert run("benchmarks.machine_effects", *options).count("  other") == 4
     assert (tmp_path / "imported").read_text() == "." * 9
-
-
-def test_release_without_a_log_can_be_measured_beside(tmp_path: Path) -> None:
-    install(RELEASES["0.7.0"].commit, tmp_path)
-    options = "--rounds", "1", "--seconds", "0.2", "--callers", "8", "--beside", str(tmp_path / "source")
-    assert run("benchmarks.machine_effects", *options).count("  source") == 4
 
 
 def test_sqlite_store_is_compared_with_itself() -> None:

@@ -78,6 +78,17 @@ def test_every_link_in_the_manual_has_an_existing_target(page: Path) -> None:
         assert not anchor or anchor in anchors(place), f"{page_id(page)} links to {target}#{anchor}"
 
 
+def test_the_handwritten_manual_names_releases_only_for_upgrades_and_formats() -> None:
+    manual = [ROOT / "README.md", *ROOT.glob("docs/**/*.md")]
+    naming = {
+        page.name
+        for page in manual
+        if re.search(r"(?<![\d.])0\.\d+\.0(?!\.?\d)", text := prose(page)) and not text.startswith("<!-- Generated")
+    }
+    assert "upgrade.md" in naming
+    assert naming <= {"upgrade.md", "feature-levels.md", "formats.md", "encodings.md"}
+
+
 @pytest.mark.parametrize("kind", built_in_kinds())
 def test_the_sample_configuration_of_a_resource_is_valid(kind: str, tmp_path: Path) -> None:
     sample = next(blocks(ROOT / "docs" / "resources" / f"{kind}.md", ROOT))

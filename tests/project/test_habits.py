@@ -67,7 +67,6 @@ machines/protocols.py::takes_context: isinstance(machine, DiskStateMachine)
 raft/node/snapshots.py::take: self._applier.staging.keeps_files
 server/assembly.py::_gives_way: self.staging.keeps_files
 machines/applying/snapshot_head.py::read_head: on_disk
-machines/verdicts/gate.py::_is_settled_without_record: self._staging.keeps_files
 machines/verdicts/standing.py::store: self._keeps_files
 machines/verdicts/wiring.py::__init__: staging.keeps_files
 server/node.py::_settings: staging.keeps_files
@@ -119,7 +118,7 @@ class Source:
 @cache
 def product(root: Path = ROOT) -> Source:
     """All source of the package except the fault tests, which must reach into what they test."""
-    folders = [*(each for each in FOLDERS if each != "jepsen"), DJANGO_APPLICATION.relative_to(ROOT)]
+    folders = [*(each for each in FOLDERS if each not in ("testing", "jepsen")), DJANGO_APPLICATION.relative_to(ROOT)]
     paths = [path for folder in folders for path in (root / folder).rglob("*.py")]
     return Source({path.relative_to(root).as_posix(): path.read_text(encoding="utf-8") for path in paths})
 
@@ -245,5 +244,5 @@ SLOT = "class Store:\n    def __init__(self):\n        self.admit: Callable[[], 
     ],
 )
 def test_a_detector_finds_a_planted_habit_and_accepts_its_remedy(detector: Detector, habit: str, remedy: str) -> None:
-    assert len(list(detector(Source({"runtime/x.py": habit})))) == 1
-    assert not list(detector(Source({"runtime/x.py": remedy})))
+    assert len(list(detector(Source({"server/x.py": habit})))) == 1
+    assert not list(detector(Source({"server/x.py": remedy})))

@@ -1,4 +1,4 @@
-"""Imports follow the layers of docs/architecture.md, and the core is pure."""
+"""Imports follow the layers of docs/contributing/architecture.md, and the core is pure."""
 
 from __future__ import annotations
 
@@ -39,6 +39,7 @@ def test_all_imports_follow_the_layers() -> None:
         ("outbox.state.machine", "import structlog"),
         ("outbox.dispatch.dispatcher", "import rich"),
         ("transport.peers", "from ..outbox.state.machine import OutboxMachine"),
+        ("sources.relay", "from ..outbox.dispatch.dispatcher import Dispatcher"),
         ("transport.peers", "if TYPE_CHECKING:\n    import uvloop"),
         ("transport.peers", "from fencepost.raft.core.entry import Entry"),
         ("transport.peers", "import fencepost"),
@@ -90,7 +91,13 @@ FORBIDDEN = [
     ("storage", "outbox.state.codec"),
     ("transport", "raft.node.loop"),
     ("resources", "outbox.dispatch.policy"),
-    ("runtime", "jepsen.sim.world"),
+    ("client", "machines.protocols"),
+    ("machines", "sources.rows"),
+    ("sources", "server.ports"),
+    ("server", "application.outbox"),
+    ("application", "embedded.node"),
+    ("embedded", "testing.virtual.clock"),
+    ("testing", "jepsen.sim.world"),
     ("jepsen", "cli.output"),
     ("cli", "jepsen.rigs.proof.runner"),
 ]
@@ -108,4 +115,4 @@ def test_import_linter_finds_planted_violations_behind_the_symbolic_links(tmp_pa
     report = " ".join(lint_imports(sources).stdout.split())
     for number, (package, imported) in enumerate(FORBIDDEN):
         assert f"fencepost.{package}.planted{number} -> fencepost.{imported}" in report
-    assert "transport has no import circles BROKEN" in report
+    assert "transport and client have no import circles BROKEN" in report

@@ -10,7 +10,7 @@ from .tree import ROOT, module_files
 
 pytestmark = pytest.mark.slow
 
-PROGRAMS_OF_THEIR_OWN = ("fencepost.cli", "fencepost.jepsen")
+PROGRAMS_OF_THEIR_OWN = ("cli", "jepsen", "testing")
 # No greenlet waits for these events, and none is suspended while its value is in this local.
 HARMLESS = {
     "fencepost.base.forks._FORKING",
@@ -46,7 +46,7 @@ for module in modules:
 
 def test_no_global_base_class_or_default_argument_is_one_that_gevent_replaces():
     names = [f"fencepost.{module_name(path, ROOT)}" for path in module_files()]
-    names = [name for name in names if not name.startswith(PROGRAMS_OF_THEIR_OWN)]
+    names = [name for name in names if name.split(".")[1] not in PROGRAMS_OF_THEIR_OWN]
     done = subprocess.run([sys.executable, "-c", SEARCH, *names], capture_output=True, text=True, timeout=120)
     assert done.returncode == 0, done.stderr
     assert set(done.stdout.split()) == HARMLESS

@@ -17,7 +17,16 @@ LIBRARY = re.compile(
     r"|uvicorn|gunicorn|hypercorn|uwsgi|starlette|asgiref|aiohttp)"
 )
 """A file that names one of these may use an attribute of it whose name one of our own classes has too."""
-OURS_BESIDE_LIBRARIES = {"_guarantees", "_open", "_payloads", "_running", "_server", "_to_machine"}
+OURS_BESIDE_LIBRARIES = {
+    "_asgi",
+    "_guarantees",
+    "_has_secret",
+    "_open",
+    "_payloads",
+    "_running",
+    "_server",
+    "_to_machine",
+}
 """The attributes that those files take from our own classes."""
 PRIVATE = re.compile(r"_[a-zA-Z]\w*")
 

@@ -17,23 +17,26 @@ import fencepost.plugin
 import fencepost.testing
 from fencepost.base.errors import all_errors
 
+from .tree import FOLDERS
+
 
 @pytest.mark.parametrize("name", [name for name in fencepost.__all__ if name != "__version__"])
 def test_every_public_name_is_there_and_documented(name: str) -> None:
     value = getattr(fencepost, name)
-    assert getattr(fencepost, value.__name__) is value, "its own name, or an alias of a public one"
+    assert value.__name__ == name, "each thing has one public name"
     assert value.__doc__, f"{name} says nothing about itself"
 
 
-def test_type_checkers_see_the_same_names_as_are_exported() -> None:
-    stub = ast.parse(Path(fencepost.__file__).with_suffix(".pyi").read_text(encoding="utf-8"))
+@pytest.mark.parametrize("package", [fencepost, fencepost.testing])
+def test_type_checkers_see_the_same_names_as_are_exported(package) -> None:
+    stub = ast.parse(Path(package.__file__).with_suffix(".pyi").read_text(encoding="utf-8"))
     imports = [node for node in stub.body if isinstance(node, ast.ImportFrom)]
     typed = {
-        alias.asname: getattr(import_module(f"fencepost.{node.module}"), alias.name)
+        alias.asname: getattr(import_module("." * node.level + node.module, package.__name__), alias.name)
         for node in imports
         for alias in node.names
     }
-    assert typed == {name: getattr(fencepost, name) for name in fencepost.__all__ if name != "__version__"}
+    assert typed == {name: getattr(package, name) for name in package.__all__ if name != "__version__"}
 
 
 def test_an_unknown_name_is_an_attribute_error() -> None:
@@ -69,7 +72,7 @@ def test_every_class_that_the_python_guides_name_is_exported():
     root = Path(__file__).parents[2]
     sources = [
         path.read_text()
-        for part in ("base", "raft", "outbox", "leases", "api", "transport", "resources", "runtime")
+        for part in set(FOLDERS) - {"storage", "testing", "jepsen", "cli"}
         for path in (root / part).rglob("*.py")
     ]
     classes = set(re.findall(r"^class (\w+)", "\n".join(sources), re.MULTILINE))

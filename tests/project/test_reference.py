@@ -6,7 +6,7 @@ from dataclasses import fields
 
 import pytest
 
-from fencepost import Ending
+from fencepost import Ending, guards
 from fencepost.cli.root import fencepost as root
 from fencepost.transport.wire.codec import Ping
 
@@ -71,6 +71,19 @@ def test_a_generated_docstring_does_not_count(monkeypatch: pytest.MonkeyPatch) -
     monkeypatch.setattr("fencepost.plugin.Ping", Ping, raising=False)
     assert Ping.__doc__, "NamedTuple makes one"
     assert list(python_reference.undocumented()) == ["fencepost.plugin.Ping"]
+
+
+def test_a_public_name_without_a_task_stops_the_python_page(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("fencepost.guards.__all__", [*guards.__all__, "Ping"])
+    monkeypatch.setattr("fencepost.guards.Ping", Ping, raising=False)
+    with pytest.raises(ValueError, match=r"fencepost\.guards\.Ping"):
+        list(python_reference.sections())
+
+
+def test_a_task_with_a_name_that_is_not_public_stops_the_python_page(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("fencepost.guards.__all__", [name for name in guards.__all__ if name != "etcd_token"])
+    with pytest.raises(ValueError, match="etcd_token"):
+        list(python_reference.sections())
 
 
 def test_python_page_has_inherited_methods_and_no_internal_ones(pages: dict[str, str]) -> None:

@@ -68,7 +68,7 @@ UNWANTED = (
     *("click", "rich", "uvloop", "prometheus_client", "opentelemetry", "textual"),
     *("asyncpg", "redis"),
     *("http.server", "http.client", "urllib.request", "aiohttp", "h11", "httptools"),
-    *("fencepost.cli", "fencepost.jepsen"),
+    *("fencepost.cli", "fencepost.jepsen", "fencepost.testing"),
 )
 
 

@@ -31,6 +31,7 @@ schema = "CREATE TABLE IF NOT EXISTS deliveries(delivery text, event text, body 
 sql = "INSERT INTO deliveries VALUES (:delivery, :event, :payload)"
 [resources.api]
 kind = "http"
+guarantee = "keyed"
 url = "http://127.0.0.1:%d"
 [resources.api.effects.store]
 path = "/store?lane={lane}&place={log_index}"
@@ -66,7 +67,7 @@ async def restore(cluster, program):
         data.rename(data.with_suffix(".old"))
         await run(cluster, program, "snapshot", "restore", "halfway", data, "--node", node)
     cluster.start()
-    await cluster.ready(within_s=60)
+    await cluster.release()
 
 
 async def test_every_value_arrives_once_and_unchanged(owner, data_folder):

@@ -11,7 +11,7 @@ PACKAGE = ROOT / "src" / "fencepost"
 FOLDERS = tuple(sorted(path.name for path in PACKAGE.iterdir() if path.is_symlink()))
 """The real folders behind the links in src/fencepost."""
 
-PUBLIC_MODULES = ("__init__.py", "testing.py", "plugin.py", "guards.py", "__main__.py")
+PUBLIC_MODULES = ("__init__.py", "plugin.py", "guards.py", "__main__.py")
 TYPING_FILES = ("py.typed", "__init__.pyi")
 """The public modules, which are real files in src/fencepost."""
 
@@ -37,9 +37,10 @@ def files_of_the_tests() -> Iterator[Path]:
 def package_files() -> set[str]:
     """What a wheel must hold, as paths below site-packages."""
     found = {f"fencepost/{path.relative_to(ROOT).as_posix()}" for path in module_files() if RIGS not in path.parents}
-    found |= {f"fencepost/{path.relative_to(ROOT)}" for path in (ROOT / "runtime/http/page").glob("*.*")}
+    found |= {f"fencepost/{path.relative_to(ROOT)}" for path in (ROOT / "server/http/page").glob("*.*")}
     found |= {f"fencepost/{path.relative_to(PACKAGE)}" for path in DJANGO_APPLICATION.rglob("*.py")}
-    return found | {f"fencepost/{name}" for name in (*PUBLIC_MODULES, *TYPING_FILES, "cli/explanations.toml")}
+    others = (*PUBLIC_MODULES, *TYPING_FILES, "testing/__init__.pyi", "cli/explanations.toml")
+    return found | {f"fencepost/{name}" for name in others}
 
 
 def copy_sources(target: Path) -> Path:

@@ -12,6 +12,8 @@ def make_adapter(adapter, name, *, cluster_id="cluster", **options):
     A secret is given by value: ``authorization="x"`` sets ``authorization_env`` to a variable that holds it.
     """
     kind, parameters = find_kind(adapter.kind), inspect.signature(adapter).parameters
+    if adapter.kind == "http":
+        options.setdefault("guarantee_name", "keyed")  # The APIs of the tests honour idempotency keys.
     names = {each.name for each in fields(kind)}
     environment = {key: options.pop(key) for key in list(options) if key not in names and f"{key}_env" in names}
     arguments = {key: options.pop(key) for key in parameters if key in options}

@@ -6,12 +6,12 @@ from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from typing import cast
 
-from fencepost.outbox.resource import Answered, AttemptStatus, Found, QueryableResource
+from fencepost.outbox.resource import AttemptStatus, QueryableResource, QueryResult, QueryStatus
 
 from .subjects import Subject, attempt, token
 
-UNKNOWN = Answered(Found.UNKNOWN)
-NOT_APPLIED = Answered(Found.NOT_APPLIED)
+UNKNOWN = QueryResult(QueryStatus.UNKNOWN)
+NOT_APPLIED = QueryResult(QueryStatus.NOT_APPLIED)
 KEPT = 4
 
 
@@ -31,7 +31,7 @@ async def after_ten(resource: object) -> AsyncIterator[QueryableResource]:
 async def forgets(subject: Subject, resource: object) -> None:
     async with after_ten(resource) as opened:
         assert opened.dedupes_by_position
-        assert (await opened.query(attempt("k10", 100, cents=10, lane="k"))).found is Found.APPLIED
+        assert (await opened.query(attempt("k10", 100, cents=10, lane="k"))).found is QueryStatus.APPLIED
         assert await opened.query(attempt("k2", 20, cents=2, lane="k")) == UNKNOWN
         assert await opened.query(attempt("never", 25, lane="k")) == UNKNOWN, (
             "below, it is the same as what was applied"
@@ -50,4 +50,4 @@ async def forgets(subject: Subject, resource: object) -> None:
         # An index of another incarnation cannot be compared with the positions of forgotten operations.
         await opened.claim(token(1, incarnation=2), "n2")
         assert await opened.query(attempt("never", 130, lane="k")) == UNKNOWN
-        assert (await opened.query(attempt("k10", 100, cents=10, lane="k"))).found is Found.APPLIED
+        assert (await opened.query(attempt("k10", 100, cents=10, lane="k"))).found is QueryStatus.APPLIED

@@ -7,16 +7,24 @@ from collections.abc import Awaitable, Callable
 import pytest
 
 from fencepost.base.errors import StaleLeader
-from fencepost.outbox.resource import Answered, Attempt, AttemptStatus, Fence, Found, QueryableResource, Resource
+from fencepost.outbox.resource import (
+    Attempt,
+    AttemptStatus,
+    Fence,
+    QueryableResource,
+    QueryResult,
+    QueryStatus,
+    Resource,
+)
 
 from .subjects import Subject, attempt, token
 
 Nodes = Callable[..., Awaitable[Resource]]
 
-NOT_APPLIED = Answered(Found.NOT_APPLIED)
+NOT_APPLIED = QueryResult(QueryStatus.NOT_APPLIED)
 
 
-async def ask(resource: Resource, each: Attempt) -> Answered:
+async def ask(resource: Resource, each: Attempt) -> QueryResult:
     assert isinstance(resource, QueryableResource)
     return await resource.query(each)
 
@@ -26,18 +34,18 @@ class QueryContract:
 
     async def test_a_query_is_answered_only_after_the_fence_was_claimed(self, nodes: Nodes) -> None:
         old, new = await nodes(), await nodes()
-        assert await ask(new, attempt("a")) == Answered(Found.UNKNOWN)
+        assert await ask(new, attempt("a")) == QueryResult(QueryStatus.UNKNOWN)
         await old.claim(token(1), "n1")
         await old.execute(token(1), "n1", [attempt("a")])
-        assert await ask(new, attempt("a")) == Answered(Found.UNKNOWN)
+        assert await ask(new, attempt("a")) == QueryResult(QueryStatus.UNKNOWN)
 
     async def test_querying_an_applied_operation_returns_its_first_result(self, nodes: Nodes) -> None:
         old, new = await nodes(), await nodes()
         await old.claim(token(1), "n1")
         first, *_ = await old.execute(token(1), "n1", [attempt("a", 1, lane="k"), attempt("b", 2), attempt("c", 3)])
-        assert await ask(old, attempt("a", 1, lane="k")) == Answered(Found.APPLIED, first.result)
+        assert await ask(old, attempt("a", 1, lane="k")) == QueryResult(QueryStatus.APPLIED, first.result)
         await new.claim(token(2), "n2")
-        assert await ask(new, attempt("a", 1, lane="k", number=2)) == Answered(Found.APPLIED, first.result)
+        assert await ask(new, attempt("a", 1, lane="k", number=2)) == QueryResult(QueryStatus.APPLIED, first.result)
         (again,) = await new.execute(token(2), "n2", [attempt("a", 1, lane="k", number=2)])
         assert (again.replayed, again.result) == (True, first.result)
 
@@ -102,7 +110,7 @@ class QueryContract:
         await mail.claim(token(2), "n2")
         await mail.execute(token(2), "n2", [attempt("a")])
         assert await ask(ledger, attempt("a")) == NOT_APPLIED
-        assert (await ask(mail, attempt("a"))).found is Found.APPLIED
+        assert (await ask(mail, attempt("a"))).found is QueryStatus.APPLIED
 
     async def test_a_redriven_operation_runs_only_at_its_new_position(self, subject: Subject, nodes: Nodes) -> None:
         resource = await nodes()

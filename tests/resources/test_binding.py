@@ -7,7 +7,6 @@ import threading
 from dataclasses import dataclass
 
 import pytest
-from structlog.testing import capture_logs
 
 from fencepost import Outbox
 from fencepost.resources.http.adapter import HttpResource
@@ -259,13 +258,6 @@ def test_postgres_says_if_it_has_not_tried_a_conversion(pg, value, is_tried):
     resource = pg.effect(f"INSERT INTO t VALUES ({value})", schema="CREATE TABLE t (v date)")
     (misfit,), unchecked = try_values(pg, resource, "n/a")
     assert (bool(misfit), "was not tried" in unchecked) == (is_tried, not is_tried)
-
-
-def test_sqlite_does_not_warn_of_text_that_it_has_not_stored(lite):
-    resource = lite.effect(PUT, schema="CREATE TABLE t (v INTEGER)")
-    with capture_logs() as logs:
-        assert try_values(lite, resource, "12,50") == ([""], "")
-    assert logs == []
 
 
 def test_sqlite_gives_up_on_an_endless_statement(lite, monkeypatch):

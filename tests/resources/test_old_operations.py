@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from fencepost.outbox.capabilities import capabilities
-from fencepost.outbox.resource import AttemptStatus, Found
+from fencepost.outbox.resource import AttemptStatus, QueryStatus
 from fencepost.resources.postgres.tables import Dedupe
 
 from ..servers.postgres import PostgresServer, postgres, postgres_server
@@ -25,7 +25,7 @@ __all__ = ["postgres", "postgres_server", "redis", "redis_server", "s3", "s3_ser
 async def keeps(subject: Subject, resource: object) -> None:
     async with after_ten(resource) as opened:
         assert not capabilities(opened).dedupes_by_position
-        assert (await opened.query(attempt("k2", 20, cents=2, lane="k"))).found is Found.APPLIED
+        assert (await opened.query(attempt("k2", 20, cents=2, lane="k"))).found is QueryStatus.APPLIED
         assert await opened.query(attempt("never", 25, lane="k")) == NOT_APPLIED
         (moved,) = await opened.execute(token(2), "n2", [attempt("k2", 120, cents=2, lane="k", number=2)])
         assert (moved.status, moved.replayed) == (AttemptStatus.SUCCEEDED, True)
@@ -85,12 +85,12 @@ async def test_a_redis_resource_whose_records_expire_never_answers_not_applied(
     async with after_ten(resource) as opened:
         assert (opened.absence_is_final, opened.dedupes_by_position) == (False, True)
         assert await opened.query(attempt("never", 110, lane="k")) == UNKNOWN
-        assert (await opened.query(attempt("k10", 100, cents=10, lane="k"))).found is Found.APPLIED
+        assert (await opened.query(attempt("k10", 100, cents=10, lane="k"))).found is QueryStatus.APPLIED
 
 
 @pytest.mark.servers
 async def test_the_answer_not_applied_is_not_final_on_a_redis_server_that_may_lose_data(redis: RedisServer) -> None:
-    resource = RedisSubject(redis).node()
+    resource = RedisSubject(redis).node(allow_keyed=True)
     await resource.open()
     redis.call("CONFIG", "SET", "appendfsync", "everysec")
     try:

@@ -5,8 +5,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from fencepost import Guarantee, plugin
+from fencepost import ConfigurationError, Guarantee, plugin
 from fencepost.outbox.capabilities import capabilities
+from fencepost.outbox.dispatch.definition import Definition
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -24,15 +25,16 @@ def test_a_server_plugin_that_lists_no_url_schemes_accepts_any_scheme():
     assert "scheme://host:port" in next(Settings(name="r").validate({}))[1]
 
 
-@pytest.mark.parametrize(
-    ("flag", "earlier_name"), [("dedupes_by_position", "dedupes_by_place"), ("refusal_is_definite", "refusal_tells")]
-)
-def test_a_plugins_flag_is_false_unless_it_is_set_under_its_current_or_earlier_name(flag, earlier_name):
-    def read(**members):
-        return getattr(capabilities(SimpleNamespace(**members)), flag)
+@pytest.mark.parametrize("flag", ["dedupes_by_position", "refusal_is_definite"])
+def test_a_plugins_flag_is_false_unless_it_is_set(flag):
+    assert getattr(capabilities(SimpleNamespace()), flag) is False
+    assert getattr(capabilities(SimpleNamespace(**{flag: True})), flag) is True
 
-    assert read() is read(**{flag: False, earlier_name: True}) is False
-    assert read(**{flag: True}) is read(**{earlier_name: True}) is True
+
+def test_a_plugin_that_sets_only_dedupes_by_place_is_refused():
+    Definition(SimpleNamespace(name="r", dedupes_by_place=True, dedupes_by_position=True))
+    with pytest.raises(ConfigurationError, match="'r' sets dedupes_by_place"):
+        Definition(SimpleNamespace(name="r", dedupes_by_place=True))
 
 
 def test_a_plugins_optional_members_are_read_each_time_and_have_defaults():

@@ -11,7 +11,7 @@ from fencepost.server.config.file import load
 from fencepost.server.config.settings import definitions_digest
 
 NODE = '[cluster]\nid = "c"\n[node]\nid = "n1"\ndata_dir = "n1"\npeer = "127.0.0.1:1"\nclient = "127.0.0.1:2"\n'
-HTTP = '[resources.r]\nkind = "http"\neffects.e.path = "/e"\n'
+HTTP = '[resources.r]\nkind = "http"\nguarantee = "keyed"\neffects.e.path = "/e"\n'
 S3 = '[resources.r]\nkind = "s3"\nbucket = "b"\neffects.e.steps = [["append", "a", "{payload}"]]\n'
 SECRETS = {
     "postgres": ('[resources.r]\nkind = "postgres"\neffects.e.sql = "SELECT 1"\n', {"url": "postgresql://u:p@h/d"}),

@@ -121,12 +121,25 @@ async def test_a_node_takes_over_a_released_ledger_and_enforces_foreign_keys(tmp
         assert (await client.submit(Command("b", "ledger", "put", "k", b'{"v":2}'))).state == "failed"
 
 
-@pytest.mark.parametrize(("enforced", "state", "warned"), [(True, "failed", []), (False, "succeeded", [["t"]])])
-def test_sqlite_enforces_foreign_keys_as_configured_and_warns_about_unenforced_ones(lite, enforced, state, warned):
-    with capture_logs() as logs:
-        lite.effect("INSERT INTO t VALUES (:v)", schema=KEYS, foreign_keys=enforced)
-    assert [log["tables"] for log in logs] == warned
+@pytest.mark.parametrize(("enforced", "state"), [(None, "failed"), (True, "failed"), (False, "succeeded")])
+def test_sqlite_enforces_foreign_keys_unless_told_not_to(lite, enforced, state):
+    lite.effect("INSERT INTO t VALUES (:v)", schema=KEYS, **({} if enforced is None else {"foreign_keys": enforced}))
     assert lite.states(1, 2, 1) == f"succeeded {state} succeeded"
+
+
+CASCADES = """CREATE TABLE IF NOT EXISTS parent (id INTEGER PRIMARY KEY, n);
+    CREATE TABLE IF NOT EXISTS child (id REFERENCES parent ON DELETE CASCADE);"""
+
+
+@pytest.mark.parametrize("sql", ["DELETE FROM parent WHERE id = :v", "REPLACE INTO parent VALUES (:v, 0)"])
+def test_a_statement_cascades_only_once_its_author_has_chosen(lite, sql):
+    for harmless in ("INSERT INTO parent VALUES (:v, 0)", "UPDATE parent SET n = :v", "INSERT INTO child VALUES (:v)"):
+        lite.effect(harmless, schema=CASCADES)
+        assert lite.states(1) == "succeeded"
+    with pytest.raises(ConfigurationError, match="rows of child; set foreign_keys = true"):
+        lite.effect(sql)
+    lite.effect(sql, foreign_keys=True)
+    assert (lite.states(1), lite.sql("SELECT * FROM child")) == ("succeeded", [])
 
 
 def test_a_result_that_is_not_utf8_fails_alone(lite):
@@ -139,7 +152,9 @@ def test_a_result_that_is_not_utf8_fails_alone(lite):
 )
 def test_the_journal_mode_in_force_decides_the_guarantee(lite, mode, guarantee, sync):
     resource = lite.effect(
-        "SELECT * FROM pragma_synchronous", schema=f"PRAGMA journal_mode={mode}; PRAGMA synchronous=OFF"
+        "SELECT * FROM pragma_synchronous",
+        schema=f"PRAGMA journal_mode={mode}; PRAGMA synchronous=OFF",
+        allow_keyed=True,
     )
     assert resource.guarantee == guarantee
     assert lite.send(1)[0].result == b'{"synchronous":%d}' % sync
@@ -152,7 +167,13 @@ def test_a_sqlite_file_on_a_network_file_system_loses_the_fenced_guarantee(
     mounts = tmp_path / "mounts"
     mounts.write_text(f"a / {root} rw 0 0\nb {tmp_path} {inner} rw 0 0\n")
     monkeypatch.setattr(sqlite_connection, "MOUNTS", mounts)
-    assert lite.effect("SELECT 1").guarantee == guarantee
+    assert lite.effect("SELECT 1", allow_keyed=True).guarantee == guarantee
+
+
+def test_a_sqlite_file_that_a_crash_could_corrupt_is_not_claimed(lite):
+    with pytest.raises(ResourceUnavailable, match="not safe to use: journal_mode is memory"):
+        lite.effect("SELECT 1", schema="PRAGMA journal_mode=MEMORY")
+    assert lite.sql("SELECT * FROM fencepost_fence") == []
 
 
 @pytest.mark.parametrize("kind", ['kind = "sqlite"\npath = "a.db"', 'kind = "postgres"\nurl = "postgresql:///a"'])

@@ -9,11 +9,13 @@ from xml.etree import ElementTree
 import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
-from structlog.testing import capture_logs
 
 from fencepost.resources.common.templates.template import NotBindable, Values
 from fencepost.resources.file.effect import Step
 from fencepost.resources.http.effect import HttpEffect, RequestTemplate
+from fencepost.resources.nats.message import MessageTemplate
+from fencepost.resources.redis.effect import Template as RedisTemplate
+from fencepost.resources.s3.effect import Step as S3Step
 
 from .subjects import attempt_of
 
@@ -26,6 +28,18 @@ def bind(payload, path="/", body="", kind=JSON):
 
 def form(text):
     return parse_qs(text, keep_blank_values=True)["t"][0]
+
+
+TEMPLATES = {
+    "http": lambda text, attempt: RequestTemplate("r", "e", HttpEffect(body=text)).bind(attempt).body,
+    "form": lambda text, attempt: form(
+        RequestTemplate("r", "e", HttpEffect(body=f"t={text}", content_type=FORM)).bind(attempt).body.decode()
+    ),
+    "nats": lambda text, attempt: MessageTemplate("r", "e", "s", text, JSON).bind(attempt)[1],
+    "redis": lambda text, attempt: RedisTemplate("r", "e", [["SET", "k", text]]).bind(attempt)[0][2],
+    "s3": lambda text, attempt: S3Step("r", "e", ["set", "k", text]).bind(Values(attempt))[1],
+    "file": lambda text, attempt: Step("r", "e", ["write", "a.json", text]).bind(Values(attempt))[1],
+}
 
 
 def column(text, delimiter=","):
@@ -68,6 +82,8 @@ def test_escaped_text_is_parsed_back_unchanged(kind, body, read, text):
         ('{{"t": {payload}, "s": "{payload}"}}', b'["a"]', '{"t": ["a"], "s": "[\\"a\\"]"}'),
         ('{{"t": {a}.{b}}}', {"a": 1, "b": "05"}, '{"t": 1.05}'),
         ('{{"t": [{v:raw}]}}', {"v": "1,2"}, '{"t": [1,2]}'),
+        ("[{v}]", {"v": "1,2"}, '["1,2"]'),
+        ("[{v}]", {"v": "NaN"}, '["NaN"]'),
         ("[{v}] {operation_id}", {"v": "warn"}, "[warn] a"),
         ("{v}", {"v": '{"a": 1}'}, '{"a": 1}'),
         ("{event.id}", {"event.id": "flat", "event": {"id": "nested"}}, "flat"),
@@ -78,10 +94,15 @@ def test_payload_values_are_encoded_into_a_json_body_template(body, payload, sen
     assert bind(payload, body=body).body.decode() == sent
 
 
-def test_a_numeric_string_outside_quotes_is_sent_as_a_number_with_a_warning():
-    with capture_logs() as logs:
-        assert bind({"v": "12.50"}, body='{{"t": {v}}}').body == b'{"t": 12.50}'
-    assert "{v:json}" in logs[0]["next_step"]
+@pytest.mark.parametrize("text", ["12345", "12.50", "true", "null", '"a"', '{"a": 1}'])
+@pytest.mark.parametrize("kind", TEMPLATES)
+def test_text_that_reads_as_json_is_refused_until_the_template_says_what_it_is(kind, text):
+    def sent(field):
+        return json.loads(TEMPLATES[kind](f'{{{{"t": {field}}}}}', attempt_of({"v": text})))["t"]
+
+    with pytest.raises(NotBindable, match=r"write \{v:json\} to keep it text, \{v:number\} .* \{v:raw\}"):
+        sent("{v}")
+    assert (sent("{v:json}"), sent('"{v}"'), sent("{v:raw}")) == (text, text, json.loads(text))
 
 
 def test_a_body_is_encoded_in_its_declared_charset():
@@ -100,6 +121,7 @@ def test_a_body_is_encoded_in_its_declared_charset():
         ("\0", {"body": "<a>{v}</a>", "kind": "text/xml"}, "'v' contains U.0000"),
         ("a,b", {"body": "1,x{v}", "kind": "text/csv"}, "'v' needs quoting"),
         ('0, "a": 0', {"body": '{{"t": {v}.5}}'}, "'v' would change"),
+        ("Infinity", {"body": '{{"t": -{v}}}'}, "could be read as a number"),
         ("€", {"body": "={v}", "kind": "text/plain; charset=latin-1"}, "'€' cannot be written"),
     ],
 )
@@ -114,9 +136,7 @@ def test_an_empty_value_is_allowed_in_part_of_a_path_segment_or_in_the_query_str
 
 def test_file_content_is_escaped_according_to_the_extension_and_the_file_needs_a_name():
     step = Step("files", "put", ["write", "out/{v}.xml", "<a>{v}</a>"])
-    with capture_logs() as logs:
-        assert step.bind(Values(attempt_of({"v": "a/&"}))) == ("out/a/&.xml", b"<a>a/&amp;</a>")
-    assert "subdirectory" in logs[0]["reason"]
+    assert step.bind(Values(attempt_of({"v": "a&"}))) == ("out/a&.xml", b"<a>a&amp;</a>")
     with pytest.raises(NotBindable, match="'v' is empty"):
         step.bind(Values(attempt_of({"v": ""})))
 
@@ -136,10 +156,21 @@ def test_a_whole_payload_in_the_same_format_as_the_body_template_is_not_escaped(
     assert bind(payload, body=body, kind=kind).body == sent
 
 
-def test_quoting_a_list_of_values_warns():
-    with capture_logs() as logs:
-        assert bind({"v": "1,2"}, body="[{v}]").body == b'["1,2"]'
-    assert "{v:raw}" in logs[0]["next_step"]
+@pytest.mark.parametrize("path", ["{v}", "out/{v}.txt"])
+def test_a_slash_makes_a_directory_only_in_a_raw_field(path):
+    values = Values(attempt_of({"v": "2027/01"}))
+    with pytest.raises(NotBindable, match=r"'v' has a slash.*write \{v:raw\}"):
+        Step("files", "put", ["write", path]).bind(values)
+    assert Step("files", "put", ["write", path.replace("v", "v:raw")]).bind(values)[0] == path.format(v="2027/01")
+
+
+@pytest.mark.parametrize("text", ["inf", "-Infinity", "nan", "0x10"])
+@pytest.mark.parametrize("words", [["ZINCRBY", "k", "{v}", "m"], ["ZADD", "k", "NX", "1", "a", "{v}", "b"]])
+def test_a_redis_score_from_a_payload_is_a_plain_number(words, text):
+    with pytest.raises(NotBindable, match="takes a number"):
+        RedisTemplate("r", "e", [words]).bind(attempt_of({"v": text}))
+    written = RedisTemplate("r", "e", [["ZADD", "k", "+inf", "{v}"]])
+    assert written.bind(attempt_of({"v": text})) == [[b"ZADD", b"k", b"+inf", text.encode()]]
 
 
 @pytest.mark.parametrize(
@@ -198,9 +229,7 @@ def test_a_number_field_sends_the_digits_of_a_number_and_refuses_anything_else(f
         with pytest.raises(NotBindable, match="'v' is"):
             bind({"v": value}, body=body)
         return
-    with capture_logs() as logs:
-        assert bind({"v": value}, body=body).body == b'{"a": %b, "b": "%b"}' % (sent, sent)
-    assert logs == []
+    assert bind({"v": value}, body=body).body == b'{"a": %b, "b": "%b"}' % (sent, sent)
 
 
 @pytest.mark.parametrize("value", ["31.01.2027", "2027-02-30", "20270131", "2027-01-31 10:00", "", 46418])

@@ -96,6 +96,7 @@ async def test_a_node_calls_an_api_directly_and_through_the_proxy(files, tmp_pat
     async with strict_server(files) as api, Proxy(tmp_path) as proxy:
         definitions = f"""[resources.direct]
 kind = "http"
+guarantee = "keyed"
 url = "{api.url}/hook?sig=1"
 effects.post.headers.Order = "{{n}}"
 {tls}

@@ -19,7 +19,7 @@ PARTS = {
         (
             *("fencepost.raft.node", "fencepost.outbox.service", "fencepost.outbox.dispatch.coordinator"),
             *("fencepost.leases.service", "fencepost.api.handlers", "fencepost.api.access", "fencepost.api.router"),
-            "fencepost.server.peer_addresses",
+            *("fencepost.server.peer_addresses", "fencepost.api.service", "fencepost.machines.proposals"),
         )
     )
 } - {"Applier", "Lines"}  # Offline tools apply logs without a node, and Lines is a setting.
@@ -42,7 +42,8 @@ def wired_in(source):
 
 @pytest.mark.slow
 def test_node_components_are_constructed_only_in_the_assembly_module():
-    paths = [path for folder in ("runtime", "cli", "jepsen", "benchmarks") for path in (ROOT / folder).rglob("*.py")]
+    above = ("client", "machines", "sources", "server", "application", "embedded", "testing", "jepsen", "cli")
+    paths = [path for folder in (*above, "benchmarks") for path in (ROOT / folder).rglob("*.py")]
     paths.append(ROOT / "tests/world.py")
     found = {path: parts for path in paths if (parts := wired_in(path.read_text()))}
     assert found.pop(ASSEMBLY) >= {"RaftLoop", "EffectsCoordinator", "ClientService", "SnapshotKeeper"}

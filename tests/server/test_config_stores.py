@@ -34,6 +34,7 @@ steps = [["add", "balance:{account}", "{cents}"]]
 HTTP = """\
 [resources.api]
 kind = "http"
+guarantee = "keyed"
 url = "https://api.example.com/v1"
 authorization_env = "API_TOKEN"
 [resources.api.effects.charge]

@@ -192,23 +192,3 @@ async def test_a_follower_without_its_leaders_address_forwards_to_where_the_lead
     assert "n1" not in follower.transport.links()
     cluster.firewall.closed.add(cluster.peers["n1"])
     await eventually_async(lambda: "cannot reach its peer port" in str(failed_checks(follower)))
-
-
-async def test_an_older_leader_is_asked_on_its_client_port_and_a_failure_there_is_a_finding(two_nodes):
-    def as_older(leader):
-        transport = leader.transport
-        transport.node = transport.identities._node = transport.node._replace(forwarding_port=0)
-        transport.forwarded = None
-
-    cluster, _, follower = await two_nodes(prepare=as_older)
-    [problem] = await eventually_async(lambda: problems_of(follower))
-    assert f"n2 cannot forward writes to the leader n1 at {cluster.endpoints['n1']} (connection refused)" in problem
-    assert is_ready(follower)
-    cluster.firewall.closed.clear()
-
-    async def has_ended():
-        return not await problems_of(follower)
-
-    await eventually_async(has_ended)
-    async with follower.client() as program:
-        assert (await program.submit(CREDIT)).state == "succeeded"

@@ -18,7 +18,7 @@ from fencepost.server.config.definitions import check_definitions, make_resource
 from fencepost.server.config.settings import definitions_digest
 
 from ..project.documents import blocks
-from ..project.tree import ROOT
+from ..project.tree import FOLDERS, ROOT
 from .config_helpers import GOOD, LEDGER, problems, read
 from .plugin_helpers import LETTERS, PAGES, SPOOL, install
 
@@ -80,7 +80,7 @@ def test_no_code_branches_on_resource_kind():
     assert len(list(filter(asks_for_a_kind, ast.walk(ast.parse(planted))))) == 4
     assert not [
         f"{path}:{node.lineno}"
-        for folder in ("cli", "runtime", "base", "raft", "outbox", "leases", "api", "transport", "resources/common")
+        for folder in {*FOLDERS, "resources/common"} - {"resources", "testing", "jepsen"}
         for path in (ROOT / folder).rglob("*.py")
         # These two files branch on the database of a guard or a source, which is not a resource kind.
         if path not in (ROOT / "cli/commands/scopes/scope.py", ROOT / "sources/settings.py")

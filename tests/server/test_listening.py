@@ -23,12 +23,13 @@ class Hosts:
 
 @pytest.fixture
 def node(tmp_path, monkeypatch):
-    """A node of the machine 10.0.0.1, with the file that ``cluster init`` writes, amended by ``settings``."""
+    """A node of the machine 10.0.0.1, with the file of ``cluster init --insecure``, amended by ``settings``."""
     monkeypatch.setattr(listening, "_source_towards", lambda host: "10.0.0.1" if host.startswith("10.0.") else "")
 
     def make(own, other, settings=None, tls=""):
         peers = {"n2": f"{other}:7002"} if other else {}
-        text = node_tables("c", "n1", f"{own}:7001", client_address(f"{own}:7001"), peers, settings=settings)
+        client = client_address(f"{own}:7001")
+        text = node_tables("c", "n1", f"{own}:7001", client, peers, insecure=True, settings=settings)
         return Listening(read(tmp_path, text + tls), lambda: peers, Hosts())
 
     return make

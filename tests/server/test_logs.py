@@ -30,7 +30,7 @@ class Recorder(io.StringIO):
         return len(text)
 
 sys.stderr = Recorder()
-from fencepost.runtime.process.logs import configure_logging
+from fencepost.server.process.logs import configure_logging
 configure_logging("info", colored=False)
 import structlog
 from fencepost.base.logs import get_logger
@@ -96,7 +96,8 @@ NOISE = 'import logging, warnings; logging.getLogger("asyncio").error("a %s", "b
 )
 def test_a_traceback_goes_to_stderr_without_locals(setup):
     ran = run(setup + RAISING)
-    assert "RuntimeError: hung up" in ran.stderr
+    assert "in send\nRuntimeError\n" in ran.stderr
+    assert "hung up" not in ran.stderr
     assert "swordfish" not in ran.stderr
     assert ran.stdout == ""
 
@@ -128,7 +129,7 @@ OWN_HANDLER = "logging.getLogger('fencepost').addHandler(logging.StreamHandler(s
 def test_a_host_that_configured_structlog_gets_each_event_once(setup, start):
     ran = run(STRUCTLOG + setup + RAISING)
     assert ran.stdout.startswith(start)
-    assert ran.stdout.count("failed") == ran.stdout.count("RuntimeError: hung up") == 1
+    assert ran.stdout.count("failed") == ran.stdout.count("RuntimeError") == 1
     assert ran.stderr == ""
 
 

@@ -121,7 +121,7 @@ async def test_leader_is_ready_and_reports_metrics(tmp_path: Path) -> None:
     lines = {line["id"]: line for line in logs if line["event"] == "command finished"}
     assert set(lines) == {"good", "bad"}
     assert check_line(lines["good"]) == ("info", "succeeded", "")
-    assert check_line(lines["bad"]) == ("warning", "failed", "CHECK constraint failed: cents > 0")
+    assert check_line(lines["bad"]) == ("warning", "failed", "CHECK constraint failed")
 
 
 def check_line(line: Mapping[str, Any]) -> tuple[str, str, str]:

@@ -196,6 +196,7 @@ async def test_founders_with_different_voters_refuse_each_other_before_either_ha
         assert [node.directory.known_instances() for node in cluster.nodes.values()] == [{}, {}]
 
 
+@pytest.mark.usefixtures("majority_founds")
 @pytest.mark.scenario("S56")
 async def test_node_with_other_initial_voters_is_refused_until_reset(tmp_path: Path) -> None:
     """The remedy: correct the node's file and remove its directory, but keep its id."""

@@ -228,7 +228,7 @@ async def test_a_changed_secret_file_is_used_and_an_empty_one_is_not(alone):
         (alone.folder / "key").write_text("k1")
         token.write_text("Bearer one\r\n", encoding="utf-8-sig")
         await alone.start(
-            '[resources.api]\nkind = "http"\nurl_file = "url"\nauthorization_file = "token"\n'
+            '[resources.api]\nkind = "http"\nguarantee = "keyed"\nurl_file = "url"\nauthorization_file = "token"\n'
             'headers_file = { X-Key = "key" }\neffects.run.path = "/charges"\n'
         )
         await alone.run("1", "api")
@@ -255,7 +255,8 @@ async def test_a_secret_file_is_not_used_while_it_is_being_written(alone, monkey
     token, unwritten, applied = alone.folder / "token", iter("w-token"), []
     token.write_text("old")
     await alone.start(
-        '[resources.api]\nkind = "http"\nurl = "http://127.0.0.1:1"\nauthorization_file = "token"\n'
+        '[resources.api]\nkind = "http"\nguarantee = "keyed"\n'
+        'url = "http://127.0.0.1:1"\nauthorization_file = "token"\n'
         'effects.run.path = "/charges"\n',
         lead=False,
         extensions=Extensions(reconfigured=lambda before, after: applied.append(token.read_text())),
@@ -330,7 +331,8 @@ async def test_secret_file_that_a_reload_adds_is_watched_and_its_problem_ends_wh
     token.write_text("one")
     await alone.start(python("pay"), lead=False)
     await alone.reload(
-        '[resources.api]\nkind = "http"\nurl = "http://127.0.0.1:1"\nauthorization_file = "token"\n'
+        '[resources.api]\nkind = "http"\nguarantee = "keyed"\n'
+        'url = "http://127.0.0.1:1"\nauthorization_file = "token"\n'
         'effects.run.path = "/charges"\n'
     )
     token.write_text("")

@@ -55,6 +55,7 @@ async def test_node_executes_commands_on_a_redis_resource(
                 f"""[resources.ledger]
 kind = "redis"
 url = "{redis.url}"
+allow_keyed = {str(guarantee == "keyed").lower()}
 effects.credit.commands = [["HINCRBY", "account:{{account}}", "cents", "{{cents}}"], ["INCR", "count"]]
 """,
             )

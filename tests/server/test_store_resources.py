@@ -54,6 +54,7 @@ async def test_node_executes_commands_on_an_http_resource(
     monkeypatch.setenv("API_TOKEN", "Bearer s3cret")
     resource = f"""[resources.ledger]
 kind = "http"
+guarantee = "keyed"
 url = "{http_api.url}"
 authorization_env = "API_TOKEN"
 effects.credit.path = "/credits"
@@ -69,6 +70,7 @@ async def test_a_node_outlasts_server_errors_and_reads_409_as_configured(tmp_pat
     scripted.answer = lambda got: (errors.pop() if errors and got.path == "/op0" else 409, {}, b"")
     resource = f"""[resources.ledger]
 kind = "http"
+guarantee = "keyed"
 url = "{scripted.url}"
 conflict = "succeeded"
 concurrency = 2

@@ -94,7 +94,7 @@ def define(request, tmp_path, monkeypatch):
                 monkeypatch.setenv("URL", server(kind).url)
                 return f'url_env = "URL"\n{SCHEMA * (kind == "postgres")}'
             case "http":
-                return f'url = "{server("http_api").url}"'
+                return f'url = "{server("http_api").url}"\nguarantee = "keyed"'
             case "nats":
                 return f'url = "nats://127.0.0.1:{server("nats").port}"\nstream = "S"'
             case "s3":

@@ -5,6 +5,7 @@ from collections import Counter
 from contextlib import contextmanager
 
 from fencepost.base.units import MILLISECOND, SECOND
+from fencepost.jepsen.proof.releasing import Releaser
 from fencepost.jepsen.sim.node import DATA_DIRECTORY, peer_address
 from fencepost.jepsen.sim.resource import ResourceSpec
 from fencepost.jepsen.sim.settings import DiskSettings, ResourceSettings
@@ -94,6 +95,7 @@ class SimShop(World):
             disk=self.host.disk,
             entropy=self.host.chance.randbytes,
         )
+        self.releaser = Releaser(self)
 
     def save_database(self):
         return self.database.backup(), self.resources["db"].backup(), dict(self.rows)
@@ -123,6 +125,8 @@ class SimShop(World):
     def follow(self, finding, *, cancel):
         """Do what the remedy says, apart from putting the latest data back."""
         remedy = finding.remedy
+        if (finding.subject, finding.cause) == ("cluster", "held"):  # The release was refused.
+            remedy = [each.final for each in self.releaser.jobs if each.final][-1].error.next_step
         if recovery := re.search(rf"cluster recover --unsafe --data-dir {DATA_DIRECTORY} --incarnation (\d+)", remedy):
             self.recover(int(recovery[1]))
         elif f"cluster redo {finding.name}" in remedy:

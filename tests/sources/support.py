@@ -26,6 +26,8 @@ class Shop:
     def __init__(self, folder, url=""):
         self.folder, self.url, self.path = folder, url, folder / "shop.db"
         self.charged, self.then = [], None
+        self.keep_rows = ""
+        """The setting for the nodes that are given none."""
         self.stack = ExitStack()
         self.connection = self.connect()
         self.execute = self.connection.execute
@@ -83,7 +85,9 @@ class Shop:
         peers = free_peer_addresses(["n1"], reserved=self.stack)
         # The election timeout is long, so that a stall cannot depose the leader. The election is started explicitly.
         definitions = '\n[raft]\nheartbeat = "10ms"\nelection_timeout = "30s"\n'
-        definitions += f'[sources.shop]\npoll = "10ms"\n{keys or self.keys}{more}'
+        is_given = "keep_rows" in (keys + more).partition("[sources.")[0]
+        keep = f'keep_rows = "{self.keep_rows}"\n' if self.keep_rows and not is_given else ""
+        definitions += f'[sources.shop]\npoll = "10ms"\n{keep}{keys or self.keys}{more}'
         for old in self.folder.glob("*.toml"):
             old.unlink()
         write_cluster(self.folder, peers, cluster_id="c", definitions=definitions)

@@ -11,7 +11,7 @@ import pytest
 
 from fencepost import Command, Wait
 from fencepost.api.handlers.levels import FeatureLevels
-from fencepost.base.errors import Busy, OutcomeUnknown, ResourceUnavailable
+from fencepost.base.errors import Busy, ConfigurationError, OutcomeUnknown, ResourceUnavailable
 from fencepost.outbox.dispatch import pruning
 from fencepost.outbox.state import retention
 from fencepost.raft.core.events import Role
@@ -24,13 +24,19 @@ from fencepost.sources.agreement.step import refusal
 from fencepost.sources.restoration import Restoration
 from fencepost.sources.sqlite import SqliteTable
 from fencepost.sources.table import STAMP_TYPES, Owner, SourceState, Stamp
+from fencepost.storage.disk import RealDisk
 
 from ..cli.running import run
+from ..storage.unheld import as_if_never_held
 from ..waiting import eventually_async
+from .releasing import release_at_start
 from .steps import KEEP, LATER, back_up, cancel, cli, reaches, take
 from .support import BOOKS, Shop, only_postgres, only_sqlite
 
 pytestmark = pytest.mark.slow
+
+KEEP_ROWS = "0s"
+"""The nodes of this file keep rows only if they are given ``KEEP``."""
 
 
 async def disagreements(shop):
@@ -63,10 +69,11 @@ def swap(shop, away, back=None):
         (shop.folder / back).rename(shop.folder / "n1")
 
 
-async def restore(shop):
+async def restore(shop, unchecked=()):
     shutil.rmtree(shop.folder / "n1")
     words = "snapshot", "restore", str(shop.folder / "backup"), str(shop.folder / "n1"), "--node", "n1"
     assert (await asyncio.to_thread(run, *words)).exit_code == 0
+    release_at_start(shop, unchecked)
 
 
 def put_back(shop, table):
@@ -353,6 +360,7 @@ async def test_backup_from_before_the_upgrade_raises_no_alarm_once_the_kept_rows
             await eventually_async(lambda: shop.execute("SELECT history FROM fencepost_source").fetchone()[0])
             await take(shop, "kept", not_before=LATER)
     await restore(shop)
+    as_if_never_held(RealDisk(), shop.folder / "n1")  # A release would need the upgrade first.
     monkeypatch.setattr(SqliteTable, "settle", unless_locked)
     async with shop.node(KEEP):
         await reaches(shop, "kept", "committed")
@@ -445,7 +453,7 @@ async def test_restore_waits_for_kept_rows_and_counts_those_that_were_pruned(sho
         shop.fill(1200, lane="")
         await eventually_async(lambda: not shop.errors())
     shop.execute("DELETE FROM fencepost_endings")  # As if the successes had not been copied yet.
-    await restore(shop)
+    await restore(shop, unchecked=["shop"])
     shop.charged.clear()
     shop.execute("ALTER TABLE fencepost_source RENAME TO hidden")
     async with shop.node(KEEP):
@@ -461,7 +469,7 @@ async def test_ledger_recognises_kept_rows_that_the_cluster_had_forgotten(shop, 
     monkeypatch.setattr(pruning, "ROUND", 1)
     monkeypatch.setattr(retention, "COUNT_AGE_NS", 1)
     shop.execute("CREATE TABLE books(id)")
-    books = BOOKS.format(keys=shop.keys) + "[outbox]\nretention_count = 1\n"
+    books = BOOKS.format(keys=shop.keys) + '[outbox]\nretention = "7d"\nretention_count = 1\n'
 
     async def book(name):
         await take(shop, name, resource="books", lane="a")
@@ -528,21 +536,20 @@ async def test_stop_before_any_step_of_the_exchange_raises_no_alarm(shop, monkey
             assert await agrees(shop)
 
 
-async def test_old_tables_work_and_their_migration_is_named_and_noticed(shop):
-    as_in_0_4(shop)
+async def test_tables_before_0_5_stop_the_start_and_fail_the_check_until_they_are_migrated(shop):
     async with shop.node():
         await take(shop, "a")
-        assert "fencepost source init shop" in (await cli(shop, "status")).stdout
-        assert (await cli(shop, "check", "health", "--strict")).exit_code == 0
+    as_in_0_4(shop)
+    config = str(shop.folder / "n1.toml")
+    with pytest.raises(ConfigurationError, match=r"older than 0\.5\.0"):
+        async with shop.node():
+            pass
+    checked = await asyncio.to_thread(run, "node", "check-config", config)
+    assert (checked.exit_code, "fencepost source init shop" in checked.stderr) == (2, True)
+    assert (await asyncio.to_thread(run, "source", "init", "shop", "--config", config)).exit_code == 0
     async with shop.node(KEEP):
         await take(shop, "b")
-        assert (await cli(shop, "check", "health")).exit_code == 8
-        words = "source", "init", "shop", "--config", str(shop.folder / "n1.toml")
-        assert (await asyncio.to_thread(run, *words)).exit_code == 0
-        await take(shop, "c")
-        assert shop.execute("SELECT operation_id FROM fencepost_kept").fetchall() == [("c",)]
-        assert "source init" not in (await cli(shop, "status")).stdout
-        assert await agrees(shop)
+        assert shop.execute("SELECT operation_id FROM fencepost_kept").fetchall() == [("b",)]
 
 
 @pytest.mark.parametrize("release", ["0.4", "0.5"])
@@ -556,7 +563,7 @@ async def test_printed_migration_completes_old_tables(shop, release):
 
 
 @only_postgres
-async def test_role_without_rights_starts_on_old_tables_and_is_told_the_grant(shop):
+async def test_role_without_rights_leaves_old_tables_to_their_owner_and_is_told_the_grant(shop):
     as_in_0_4(shop)
     shop.execute("CREATE ROLE relay LOGIN; GRANT ALL ON fencepost_outbox, fencepost_source TO relay")
     shop.execute("GRANT USAGE ON SCHEMA public TO relay")
@@ -611,7 +618,6 @@ async def test_source_that_was_given_the_wrong_database_is_recognised_once_that_
 @only_sqlite
 @pytest.mark.parametrize("copy", [False, True])
 async def test_fence_is_evidence_that_elections_do_not_erase(shop, copy):
-    as_in_0_4(shop)
     shop.execute("CREATE TABLE books(id)")
     books = BOOKS.format(keys=shop.keys)
     for name in "ab":
@@ -621,8 +627,11 @@ async def test_fence_is_evidence_that_elections_do_not_erase(shop, copy):
             await take(shop, "later", not_before=LATER)
         if name == "a":
             shutil.copytree(shop.folder / "n1", shop.folder / "copy")
+            shop.execute("CREATE TABLE earlier AS SELECT * FROM fencepost_source")
     swap(shop, "right", "copy" if copy else None)
-    shop.execute("DELETE FROM fencepost_source")
+    shop.execute("DELETE FROM fencepost_source")  # The source must agree with the log, so that only the fence tells.
+    if copy:
+        shop.execute("INSERT INTO fencepost_source SELECT * FROM earlier")
     async with shop.node(books) as node:
         server = node._started.server
 
@@ -657,6 +666,8 @@ async def test_successes_from_before_a_resource_had_a_ledger_are_not_lost(shop):
         await shop.client.submit(Command("before", "books", "charge", "", b"{}"))
     for name in ("lost", "after"):
         async with shop.node(BOOKS.format(keys=shop.keys)):
+            if name == "lost":  # The file lacks the fence of the earlier resource of that name.
+                await shop.client.call("resource.claim", {"name": "books", "new": True}, leader=True)
             await shop.client.submit(Command(name, "books", "charge", "", b"{}"))
             listed = await shop.client.call("cluster.losses", {})
         shop.execute("DELETE FROM fencepost_operations")

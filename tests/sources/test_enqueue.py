@@ -14,7 +14,7 @@ from opentelemetry.sdk.trace import TracerProvider
 
 from fencepost import CommandInvalid, ConfigurationError, enqueue, enqueue_async
 from fencepost.sources.rows import command_of
-from fencepost.sources.table import ADDED_COLUMNS, Row
+from fencepost.sources.table import ADDED_COLUMNS, STAMP_TYPES, Row
 from fencepost.testing import enqueued, enqueued_async
 
 from ..cli.running import run
@@ -204,19 +204,20 @@ def test_an_invalid_column_is_named(columns, why):
         command_of(Row(1, 1, "a", "r", "e", "", "{}", **columns))
 
 
-async def test_an_old_table_works_and_is_migrated_under_a_running_relay(shop):
+async def test_an_old_table_takes_rows_which_run_once_it_is_migrated(shop):
     as_before_0_3(shop)
+    shop.execute("BEGIN")
+    with pytest.raises(ConfigurationError, match="not_before"):
+        enqueue(shop.connection, "cards", "charge", metadata={"user": "7"})
+    with TracerProvider().get_tracer("shop").start_as_current_span("checkout"):
+        enqueue(shop.connection, "cards", "charge", 1)
+    shop.execute("COMMIT")
+    async with shop.table() as table:
+        with pytest.raises(ConfigurationError, match="older than"):
+            await table.state()
+        assert (await table.create()).migrated
     async with shop.node():
-        shop.execute("BEGIN")
-        with pytest.raises(ConfigurationError, match="not_before"):
-            enqueue(shop.connection, "cards", "charge", metadata={"user": "7"})
-        with TracerProvider().get_tracer("shop").start_as_current_span("checkout"):
-            enqueue(shop.connection, "cards", "charge", 1)
-        shop.execute("COMMIT")
         await eventually_async(lambda: shop.charged == [1] and not shop.errors())
-
-        done = await asyncio.to_thread(run, "source", "init", "shop", "--config", str(shop.folder / "n1.toml"))
-        assert "Added the columns" in done.stdout
         due = datetime.now(UTC) + timedelta(hours=1)
         shop.execute("BEGIN")
         enqueue(shop.connection, "cards", "charge", 2, **EVERYTHING | {"not_before": due, "deadline": None})
@@ -235,10 +236,12 @@ async def test_an_old_table_works_and_is_migrated_under_a_running_relay(shop):
 @only_sqlite
 async def test_printed_migration_adds_the_columns(shop, tmp_path):
     as_before_0_3(shop)
-    async with shop.node():
-        printed = await asyncio.to_thread(
-            run, "source", "init", "shop", "--config", str(tmp_path / "n1.toml"), "--sql", "--upgrade"
-        )
+    for name in STAMP_TYPES:
+        shop.execute(f"ALTER TABLE fencepost_source DROP COLUMN {name}")
+    (file := tmp_path / "shared.toml").write_text(f"[sources.shop]\n{shop.keys}")
+    printed = await asyncio.to_thread(
+        run, "source", "init", "shop", "--config", str(file), "--sql", "--upgrade-from=0.2"
+    )
     shop.connection.executescript(printed.stdout + "BEGIN")
     enqueue(shop.connection, "cards", "charge", Charge(TEXT), **EVERYTHING)
     check_everything(enqueued(shop.connection))
@@ -250,6 +253,3 @@ async def test_migration_refuses_a_table_with_its_own_metadata_column(shop):
     async with shop.table() as table:
         with pytest.raises(ConfigurationError, match="its own column metadata"):
             await table.create()
-    shop.insert(1)
-    async with shop.node():
-        await eventually_async(lambda: shop.charged == [1])

@@ -21,7 +21,6 @@ from fencepost import (
     enqueue_cancel_async,
 )
 from fencepost.api.commands import CancelCommand, GetCommand
-from fencepost.api.handlers.levels import FeatureLevels
 from fencepost.api.many import CancelMany
 from fencepost.client.command import Command
 from fencepost.jepsen.rigs.nodes import LocalCluster
@@ -29,7 +28,6 @@ from fencepost.outbox.dispatch.authority import Authority
 from fencepost.outbox.dispatch.proposing import propose
 from fencepost.outbox.requests import Wait
 from fencepost.outbox.state.command_state import CommandState
-from fencepost.raft.node.apply.cluster import level_entry
 from fencepost.sources import cancellations, coordinator
 from fencepost.sources.sqlite import SCHEMA
 from fencepost.sources.submitter import BatchSubmitter, Outcome
@@ -43,7 +41,7 @@ pytestmark = pytest.mark.slow
 
 MONTH = timedelta(days=30)
 PAST = datetime(2020, 1, 1, tzinfo=UTC)
-WAITS = "wait_for_cancellations = true\n"
+IMPATIENT = "wait_for_cancellations = false\n"
 
 
 async def test_command_is_cancelled_in_the_cluster_and_as_a_row_and_other_ids_are_ignored(shop):
@@ -130,7 +128,7 @@ def other_source(shop, keys=""):
 @only_sqlite
 async def test_scheduled_commands_wait_for_an_unavailable_source_and_say_so(shop, monkeypatch):
     monkeypatch.setattr(coordinator, "WAIT_S", 0)
-    other, create = other_source(shop, WAITS)
+    other, create = other_source(shop)
     async with shop.node(other):
         with transaction(shop) as connection:
             enqueue(connection, "cards", "charge", 1, id="cancelled", not_before=PAST)
@@ -153,7 +151,7 @@ async def test_scheduled_commands_wait_for_an_unavailable_source_and_say_so(shop
 @only_sqlite
 async def test_source_that_is_late_within_the_ordinary_wait_does_not_degrade_the_resource(shop, monkeypatch):
     monkeypatch.setattr(coordinator, "WAIT_S", 3600)
-    other, _ = other_source(shop, WAITS)
+    other, _ = other_source(shop)
     async with shop.node(other):
         with transaction(shop) as connection:
             enqueue(connection, "cards", "charge", 1, id="scheduled", not_before=PAST)
@@ -169,7 +167,7 @@ async def test_source_that_is_late_within_the_ordinary_wait_does_not_degrade_the
 @only_sqlite
 async def test_timely_cancellation_also_wins_against_the_deadline(shop):
     """As a dead letter, the command would ignore its cancellation, and a redrive would execute it."""
-    other, create = other_source(shop, WAITS)
+    other, create = other_source(shop)
     async with shop.node(other):
         soon = datetime.now(UTC) + timedelta(seconds=0.2)
         for name, not_before in (("cancelled", PAST), ("kept", PAST), ("unscheduled", None)):
@@ -241,17 +239,17 @@ async def nothing_to_submit(submitter, batch, more):
 
 
 @only_sqlite
-async def test_by_default_an_unavailable_source_delays_scheduled_commands_only_briefly(shop, monkeypatch):
+async def test_without_the_wait_an_unavailable_source_delays_scheduled_commands_only_briefly(shop, monkeypatch):
     monkeypatch.setattr(coordinator, "WAIT_S", 0.1)
-    async with shop.node(other_source(shop)[0]):
+    async with shop.node(other_source(shop, IMPATIENT)[0]):
         await shop.client.submit(Command("a", "cards", "charge", "", 1, not_before=PAST))
         await eventually_async(lambda: shop.charged == [1])
 
 
 @only_sqlite
-async def test_by_default_the_wait_for_a_source_counts_from_its_failure(shop, monkeypatch):
+async def test_brief_wait_for_a_source_counts_from_its_failure(shop, monkeypatch):
     monkeypatch.setattr(coordinator, "WAIT_S", 3600)
-    async with shop.node(other_source(shop)[0]) as node:
+    async with shop.node(other_source(shop, IMPATIENT)[0]) as node:
         known = node._started.server.sources._cancellations
         await eventually_async(lambda: "other" in known and known["other"].awaited_since is not None)
         known["other"].awaited_since -= 3600 * 10**9  # An hour passes before any command is due.
@@ -261,7 +259,7 @@ async def test_by_default_the_wait_for_a_source_counts_from_its_failure(shop, mo
 
 @only_sqlite
 async def test_removing_an_unavailable_source_releases_scheduled_commands(shop):
-    async with shop.node(other_source(shop, WAITS)[0]) as node:
+    async with shop.node(other_source(shop)[0]) as node:
         shop.insert(1, operation_id="a", not_before=PAST.isoformat())
         await emptied(shop)
         server = node._started.server
@@ -366,26 +364,6 @@ async def test_cancelled_command_in_doubt_is_not_retried_by_a_leader_that_cannot
     assert calls == [1]
 
 
-@only_sqlite
-async def test_cancellation_stays_in_the_table_if_the_log_cannot_record_it_for_a_command_in_doubt(shop, monkeypatch):
-    monkeypatch.setattr(FeatureLevels, "first_entry_data", lambda _: level_entry(3))
-    calls, may_answer = [], asyncio.Event()
-    define = mail(calls, may_answer)
-    async with shop.node(define=define):
-        shop.insert(1, operation_id="a", resource="mail", effect="send")
-        await emptied(shop)
-        await reaches(shop, "a", CommandState.IN_DOUBT)
-    async with shop.node(define=define):  # Only a later leader's claim makes the query's answer final.
-        with transaction(shop) as connection:
-            enqueue_cancel(connection, "a")
-            enqueue(connection, "cards", "charge", 2)
-        await eventually_async(lambda: shop.charged == [2] and shop.errors() == [None])
-        may_answer.set()
-        await emptied(shop)
-        await reaches(shop, "a", "cancelled")
-    assert calls == [1]
-
-
 @pytest.mark.parametrize("by", ["application", "operator"])
 async def test_next_leader_finishes_a_cancellation_of_which_only_the_command_was_committed(shop, monkeypatch, by):
     shop.execute("CREATE TABLE books(id text)")
@@ -454,7 +432,7 @@ async def test_cancellation_outlasts_a_locked_row(shop):
             await enqueue_cancel_async(connection, "a")
             await connection.commit()
             await connection.close()
-            await eventually_async(lambda: node._started.server.service.knows("a"))
+            await eventually_async(lambda: node._started.server.submissions.knows("a"))
             await reaches(shop, "a", "cancelled")
             await shop.status(backlog=3)
         await eventually_async(lambda: shop.errors() == ["NOT_FOUND"])
@@ -499,7 +477,6 @@ FAILOVER = """
 heartbeat = "50ms"
 election_timeout = "500ms"
 [sources.shop]
-wait_for_cancellations = true
 {keys}"""
 
 

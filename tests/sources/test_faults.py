@@ -138,7 +138,7 @@ async def test_committed_rows_take_effect_once_and_in_order(shop):
 
 FREEZE_BEFORE_FIRST_DELETE = """
 import os, pathlib, signal
-from fencepost.runtime.sources.relay import Relay
+from fencepost.sources.relay import Relay
 marker, step = pathlib.Path({marker!r}), Relay.step
 
 async def freeze(*arguments, **options):

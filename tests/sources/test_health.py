@@ -123,7 +123,8 @@ def test_held_rows_are_excused_only_while_their_resource_ends_commands(moved_s, 
     progress = relay.RelayProgress("active", holding={"mail": Pause(2, "it is full", "mail")}, survey=old_rows(None))
     health = SourceHealth("app", progress, 0)
     calls = HealthTracker("mail", 0).facts(0)
-    quiet = dict.fromkeys((each.name for each in fields(DispatchFacts)), 0) | {"exposures": (), "unusable_effects": ()}
+    quiet = dict.fromkeys((each.name for each in fields(DispatchFacts)), 0)
+    quiet |= {"exposures": (), "unusable_effects": (), "unknown_fields": ()}
     busy = DispatchFacts(**quiet | {"calls": calls, "due": 2, "interval_ns": interval_s * S})
     resources = {"mail": ResourceFacts(dispatch=busy, moved_ns=moved_s * S, backlog_used=1)}
 

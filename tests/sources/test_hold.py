@@ -7,14 +7,18 @@ import shlex
 import shutil
 import subprocess
 import sys
+import threading
 from typing import Any
 
 import pytest
 
 from fencepost import Command, Wait
+from fencepost.api.hold import PreviewRelease, ReleaseCluster, ReleasePreview
+from fencepost.base.errors import OutcomeUnknown
 from fencepost.server.drill import watching
 from fencepost.sources.agreement import gate
 from fencepost.sources.relay import Relay
+from fencepost.sources.sqlite import SqliteTable
 
 from ..cli.running import run
 from ..waiting import eventually_async
@@ -22,6 +26,9 @@ from .steps import KEEP, LATER, back_up, cancel, cli, reaches, take
 from .support import Shop, only_postgres, only_sqlite
 
 pytestmark = pytest.mark.slow
+
+KEEP_ROWS = "0s"
+"""The nodes of this file keep rows only if they are given ``KEEP``."""
 
 
 @pytest.fixture(autouse=True)
@@ -31,7 +38,7 @@ def short_watch(monkeypatch):
 
 async def hold(shop, backup=None):
     shutil.rmtree(shop.folder / "n1", ignore_errors=True)
-    words = "snapshot", "restore", str(backup or shop.folder / "backup"), str(shop.folder / "n1"), "--hold"
+    words = "snapshot", "restore", str(backup or shop.folder / "backup"), str(shop.folder / "n1")
     assert (await asyncio.to_thread(run, *words)).exit_code == 0
 
 
@@ -296,8 +303,44 @@ async def test_incarnation_that_was_used_before_is_refused_with_a_remedy_that_wo
     await hold(shop)
     async with shop.node():
         refused = await cli(shop, "cluster", "release")
-    recovery = re.search(r"fencepost (cluster recover [^;]* --incarnation 3 --hold);", refused.stderr)[1]
+    recovery = re.search(r"fencepost (cluster recover [^;]* --incarnation 3);", refused.stderr)[1]
     assert (await asyncio.to_thread(run, *shlex.split(recovery), "--yes")).exit_code == 0
     async with shop.node():
         await ok(shop, "cluster", "release")
         await settles(shop)
+
+
+@only_sqlite
+async def test_operator_waits_for_the_dry_run_of_the_status_page_but_not_beyond_the_timeout(shop, monkeypatch):
+    may_answer, look = threading.Event(), SqliteTable.look
+
+    async def slow_look(table):
+        await eventually_async(may_answer.is_set)
+        return await look(table)
+
+    async with shop.node():
+        await back_up(shop)
+    await hold(shop)
+    shop.insert(0, operation_id="row", lane="")
+    monkeypatch.setattr(SqliteTable, "look", slow_look)
+    async with shop.node() as node:
+        assert await shop.client.ask(PreviewRelease()) == ReleasePreview(held=True)
+        with pytest.raises(OutcomeUnknown):
+            await shop.client.ask(ReleaseCluster(timeout_s=0.05))
+        dry_run = asyncio.create_task(shop.client.release_cluster(dry_run=True))
+        await shop.client.status()
+        may_answer.set()
+        assert [each.id for each in (await dry_run).commands] == ["row"]
+        assert ((await shop.client.ask(PreviewRelease())).dry_run, node.status.held) == (dry_run.result(), True)
+        await node.release_cluster()
+        assert await shop.client.ask(PreviewRelease()) == ReleasePreview(held=False)
+
+
+@only_sqlite
+async def test_node_that_closes_during_a_dry_run_has_not_failed(shop):
+    async with shop.node():
+        await back_up_waiting(shop, "old")
+    await hold(shop)
+    async with shop.node() as node:
+        assert (await shop.client.call("cluster.preview_release", {}, leader=True))["dry_run"] is None
+    assert node.status.failure == ""

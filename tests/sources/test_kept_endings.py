@@ -21,9 +21,13 @@ from fencepost.sources.table import Owner, TableChanged
 from ..cli.running import run
 from ..servers.postgres import login_role
 from ..waiting import eventually_async
+from .releasing import release_at_start
 from .support import Shop, only_postgres, only_sqlite
 
 pytestmark = pytest.mark.slow
+
+KEEP_ROWS = "0s"
+"""The nodes of this file keep rows only if they are given ``KEEP``."""
 
 KEEP = 'keep_rows = "7d"\n'
 LATER = "2099-01-01 00:00:00+00:00"
@@ -79,11 +83,12 @@ class Bank:
         words = "snapshot", "save", str(self.shop.folder / "backup"), "--endpoints", self.shop.endpoint
         assert (await asyncio.to_thread(run, *words)).exit_code == 0
 
-    async def restore(self, *options):
+    async def restore(self, *options, unchecked=()):
         shutil.rmtree(folder := self.shop.folder / "n1")
         words = "snapshot", "restore", str(self.shop.folder / "backup"), str(folder), "--node", "n1", *options
         assert (await asyncio.to_thread(run, *words)).exit_code == 0
         self.restored, self.calls, self.reports = True, [], []
+        release_at_start(self.shop, unchecked)
 
     def kept(self):
         rows = self.shop.execute("SELECT endings FROM fencepost_endings ORDER BY serial").fetchall()
@@ -284,14 +289,14 @@ async def test_endings_are_no_kept_rows_and_are_pruned_by_age(shop):
             assert await table.keep_endings(text, time_ns)
         assert [tuple(each) for each in await table.endings(101)] == [(102, "b"), (103, "c"), (301, "d")]
         assert not shop.execute("SELECT 1 FROM fencepost_kept").fetchall()
-        assert not await table.prune(200)
+        assert not await table.prune_endings(200)
         await successor.claim(Owner("c", 1, 2), ())
         with pytest.raises((StaleLeader, TableChanged)):
             await table.keep_endings("deposed", 400)
         assert [text for _, text in await table.endings(0)] == ["d"]
 
 
-async def check_only_rows_are_kept_until(bank, repair):
+async def check_only_rows_are_kept_until(bank, remedy, repair):
     async def notices():
         return [each for each in await bank.findings() if each.cause == "missing-migration"]
 
@@ -311,14 +316,10 @@ async def check_only_rows_are_kept_until(bank, repair):
         await bank.reach(kept="succeeded")
         assert sorted(shop.execute("SELECT operation_id FROM fencepost_kept")) == [("kept",), ("unwanted",)]
         [notice] = await notices()
-        assert (notice.severity, "source init shop" in notice.remedy, "GRANT" in notice.remedy) == (
-            "notice",
-            True,
-            True,
-        )
+        assert (notice.severity, remedy in notice.remedy) == ("degraded", True)
         assert (
             await asyncio.to_thread(run, "check", "health", "--strict", "--endpoints", shop.endpoint)
-        ).exit_code == 0
+        ).exit_code == 8
     await bank.restore()
     async with bank.node():
         await bank.reach(kept="succeeded", unwanted="committed")
@@ -332,7 +333,7 @@ async def test_tables_of_0_5_keep_rows_and_their_migration_is_named_and_noticed(
     monkeypatch.setattr(exchange, "PRUNE_S", 0.05)
     bank.shop.execute("DROP TABLE fencepost_endings")
     async with bank.shop.table() as table:
-        await check_only_rows_are_kept_until(bank, table.create)
+        await check_only_rows_are_kept_until(bank, "source init shop", table.create)
 
 
 @only_postgres
@@ -343,7 +344,7 @@ async def test_grants_of_0_5_keep_rows_and_the_new_grant_is_named_and_noticed(sh
     monkeypatch.setattr(exchange, "PRUNE_S", 0.05)
     with login_role(postgres, "web") as shop.url:
         shop.execute("GRANT ALL ON fencepost_outbox, fencepost_source, fencepost_kept TO web")
-        await check_only_rows_are_kept_until(bank, grant)
+        await check_only_rows_are_kept_until(bank, "GRANT", grant)
 
 
 @pytest.mark.parametrize("keeps", [True, False])
@@ -365,7 +366,7 @@ async def test_cancellation_waits_for_a_command_that_a_slower_source_has_kept(ba
     for each in (bank.shop, slow):
         each.execute("DROP TABLE fencepost_endings")  # Version 0.5.0 kept no endings.
     slow.execute("ALTER TABLE fencepost_outbox RENAME TO away")
-    await bank.restore()
+    await bank.restore(unchecked=["slow"])
 
     async def waits():
         return any("the rows that source 'slow' has kept" in each.message for each in await bank.findings())

@@ -10,9 +10,10 @@ from fencepost.outbox.state.codec import Retention
 from fencepost.outbox.state.invariants import check
 from fencepost.outbox.state.on_end import OnEnd, is_follow_up_id
 from fencepost.sources import ending_rows
-from fencepost.sources.ending_rows import Ending, decode, encode
+from fencepost.sources.ending_rows import KeptEnding, decode, encode
 from fencepost.sources.restoration import Restoration
 
+from ..floor import without_floor
 from .reporting import Shop
 
 pytestmark = pytest.mark.slow
@@ -26,8 +27,9 @@ def level(request):
 @pytest.fixture
 def shop(request, level):
     with Shop(level=level, **getattr(request, "param", {})) as shop:
-        shop.order("first")
-        shop.work()
+        with without_floor():  # The first restore or restart raises the level.
+            shop.order("first")
+            shop.work()
         yield shop
         check(shop.node("n1").machine)
 
@@ -92,7 +94,8 @@ def test_original_log_does_not_repeat_the_follow_up_of_a_restored_copy(
     shop.restore(original)
     shop.work()
     assert (shop.executions(), set(shop.states("relay")), shop.findings()) == (executions, {"succeeded"}, [])
-    assert len(shop.calls) == (level == 8 and not is_copied)  # The ledger recognises a stable id by itself.
+    # The ledger recognises a stable id by itself, and a restore has raised the level to the one with such ids.
+    assert len(shop.calls) == ((level == 8 or was_restored) and not is_copied)
 
 
 def test_original_log_does_not_repeat_the_end_of_a_chain(shop):
@@ -274,8 +277,10 @@ def test_restored_successes_are_no_lost_effects_but_a_listed_loss_stays(shop):
 
 def test_rows_of_0_6_are_read_and_its_nodes_can_read_the_new_ones():
     old = '{"id": "a", "digest": "", "incarnation": 1, "time_ns": 2, "index": 3, "state": "failed", "error": "no"}\n'
-    assert decode(old, plain=False) == [Ending("a", b"", 1, 2, 3, "failed", "no", follow_up=None)]
-    plain = [Ending(name, b"1", 1, 5 + len(name), 0, "succeeded", result=b"\xff", follow_up="") for name in ("é", "bc")]
+    assert decode(old, plain=False) == [KeptEnding("a", b"", 1, 2, 3, "failed", "no", follow_up=None)]
+    plain = [
+        KeptEnding(name, b"1", 1, 5 + len(name), 0, "succeeded", result=b"\xff", follow_up="") for name in ("é", "bc")
+    ]
     [text] = encode([*plain, *decode(old, plain=False)])
     assert (decode(text, plain=True), text.isascii()) == (plain, True)
     assert [each.id for each in map(ending_rows._decode_ending, text.splitlines())] == ["a", ""]

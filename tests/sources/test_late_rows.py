@@ -114,6 +114,24 @@ async def test_error_warns_if_the_cancellation_was_only_a_request(shop):
         assert "its first command may have taken effect" in await refuses_one_row(shop)
 
 
+@pytest.mark.parametrize("others", [0, 30], ids=["in memory", "archived"])
+async def test_row_after_the_cancellation_of_a_succeeded_command_is_refused_until_it_has_a_new_id(shop, others):
+    async with shop.node() as node:
+        for name in ("renew", *map(str, range(others))):
+            shop.insert(1, operation_id=name)
+            await emptied(shop)
+            await reaches(shop, name, "succeeded")
+        assert ("renew" in node._started.server.machine.by_id) == (not others)
+        with transaction(shop) as connection:
+            enqueue_cancel(connection, "renew")
+        await emptied(shop)
+        shop.insert(1, operation_id="renew")
+        assert "its first command may have taken effect" in await refuses_one_row(shop)
+        assert ((await strict_check(shop)).exit_code, len(shop.charged)) == (8, others + 1)
+        shop.execute("UPDATE fencepost_outbox SET operation_id = 'renew-2', error = NULL")
+        await eventually_async(lambda: len(shop.charged) == others + 2)
+
+
 @only_postgres
 async def test_row_that_commits_after_its_cancellation_has_gone_is_late_despite_its_lower_id(shop):
     async with shop.node():
@@ -199,10 +217,9 @@ def test_only_the_late_row_stays_wherever_the_leader_dies(sim, steps):
     assert (sim.database.operation_ids(), sim.refused(), state(sim, "renew")) == (["renew"], REFUSED, "cancelled")
 
 
-@pytest.mark.parametrize("level", [3, 5, 7])
 @pytest.mark.parametrize("by", ["row", "operator"])
-def test_lower_feature_levels_tell_the_rows_apart_too(level, by):
-    with working_shop(level=level) as sim:
+def test_floor_tells_the_rows_apart_too(by):
+    with working_shop(level=8) as sim:
         order(sim)
         sim.run_until(lambda: "renew" in sim.node("n1").machine.commands)
         sim.database.failing = 2  # The next leader finds the row undeleted.
@@ -222,6 +239,24 @@ def test_row_after_the_cancellation_of_an_unknown_id_is_refused_and_not_cancelle
     sim.order("renew", "cards")
     sim.work()
     assert (sim.refused(), "renew" in sim.node("n1").machine.commands) == (REFUSED, False)
+
+
+@pytest.mark.parametrize("sim", [True], indirect=True)
+@pytest.mark.parametrize("backup", ["before the row", "before the cancellation"])
+def test_restore_remembers_the_cancellation_of_a_succeeded_command(sim, backup):
+    saved = sim.save_log()
+    sim.order("renew", "cards")
+    sim.work()
+    saved = saved if backup == "before the row" else sim.save_log()
+    sim.database.cancel("renew", in_time=False)
+    sim.work()
+    sim.put_log(saved)
+    sim.recover(2)
+    sim.work(4)
+    assert sim.findings() == []
+    sim.order("renew", "cards")
+    sim.work()
+    assert (sim.refused(), state(sim, "renew"), sim.executions()["renew"]) == (REFUSED, "succeeded", 1)
 
 
 def test_late_row_that_no_read_reaches_is_refused_too(sim):

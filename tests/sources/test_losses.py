@@ -327,7 +327,7 @@ def restore_before_the_deletion(shop, monkeypatch, **resources):
 def test_undeleted_row_is_in_doubt_after_a_restore_if_its_resource_knows_only_positions(
     shop, monkeypatch, has_ordered_lanes, expected
 ):
-    monkeypatch.setattr(ResourceClient, "dedupes_by_place", has_ordered_lanes)
+    monkeypatch.setattr(ResourceClient, "dedupes_by_position", has_ordered_lanes)
     restore_before_the_deletion(shop, monkeypatch, sent="cards")
     shop.work()
     assert (state(shop, "sent"), shop.database.commands()) == (expected, set())
@@ -623,23 +623,6 @@ def test_rows_whose_commands_are_forgotten_are_counted(shop):
     assert "has forgotten 2 rows" in shop.findings()[0].message
 
 
-@pytest.mark.parametrize("shop", [{"level": 5}], indirect=True)
-def test_level_5_stores_only_what_its_release_reads_and_refuses_known_ids_for_good(shop):
-    lose(shop, "gone")
-    record = json.loads(shop.node("n1").applier.cluster.snapshot()[0])["counterparts"]["source shop"]
-    assert list(record) == ["history", "incarnation", "issued", "confirmed", "taken", "disagreements"]
-    assert list(record["disagreements"][0]) == ["loss", "message", "remedy", "evidence", "incarnation", "index"]
-    assert not shop.node("n1").machine.commands["gone"].receipt
-    assert shop.call("cluster.accept", cancel=True).final.error.code == "LEVEL_TOO_LOW"
-    shop.call("cluster.accept")
-    shop.order("gone")
-    shop.work()
-    assert shop.refused() == {"gone": "OPERATION_ID_REUSED"}
-    shop.call("cluster.upgrade")
-    assert shop.losses() == [("effect", "gone")]
-
-
-@pytest.mark.parametrize("shop", [{"level": 4}, {"level": 5}, {}], indirect=True)
 def test_token_of_a_later_incarnation_holds_its_resource_and_deposes_nobody(shop):
     shop.order("in-the-copy", "mail", lane="", in_s=5)
     saved, fences = shop.resources["db"].backup(), shop.resources["db"].store.fences

@@ -83,6 +83,8 @@ async def test_no_order_is_lost_or_charged_twice(shop):
             assert await cli("snapshot", "restore", backup, cluster.data_path(node), "--node", node) == 0
         renewals = len(charged("renew"))
         cluster.start()
+        await cluster.leader()
+        assert await cli("cluster", "release", *endpoints) == 0
         await rest
 
         async def finished():

@@ -392,7 +392,7 @@ async def test_grants_of_0_4_suffice_on_a_new_database(shop, initialised, postgr
 @pytest.mark.parametrize("tool", ["django", "sqlalchemy"])
 async def test_grants_of_the_manual_serve_each_login_of_a_group(shop, initialised, postgres, engine, metadata, tool):
     manage(shop, "migrate") if tool == "django" else metadata.create_all(engine)
-    manual = (Path(__file__).parents[3] / "docs/sources.md").read_text()
+    manual = (Path(__file__).parents[2] / "docs/sources.md").read_text()
     users = []
 
     def define(outbox):

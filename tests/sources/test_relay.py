@@ -118,7 +118,7 @@ async def test_order_survives_a_refusal_and_a_partly_committed_batch(shop, monke
                     self._service.admission, "admit", lambda keys, *_, **__: dict.fromkeys(range(len(keys)), "")
                 )
             elif len(outcomes) == 1:
-                patch.setattr(self._service, "draining", True)
+                patch.setattr(self._handler.frames, "draining", True)
             outcomes.append(await submit(self, batch if outcomes else batch[:2], more))
         if len(outcomes) == 1:
             shop.insert(6)
@@ -163,6 +163,7 @@ async def test_relay_ends_with_its_node_although_a_driver_loses_the_cancellation
         await close(table)
         closed.append(table)
 
+    monkeypatch.setattr(SqliteTable, "look", SqliteTable.state)  # The check at the start is not the relay.
     monkeypatch.setattr(SqliteTable, "close", noted)
     monkeypatch.setattr(SqliteTable, step, deaf)
     async with shop.node():
@@ -346,9 +347,9 @@ async def test_default_id_of_a_scheduled_row_does_not_expire_before_the_row_is_d
 
 @only_sqlite
 @pytest.mark.endure
-async def test_an_open_write_transaction_does_not_hold_up_committed_rows(shop, monkeypatch):
+async def test_an_open_write_transaction_holds_up_no_committed_rows_if_none_are_kept(shop, monkeypatch):
     monkeypatch.setattr("fencepost.sources.sqlite.SqliteTable.batch_rows", 2)
-    async with shop.node():
+    async with shop.node('keep_rows = "0s"\n'):
         await shop.status(state="active")
         shop.fill(5)
         shop.execute("BEGIN IMMEDIATE")
@@ -356,6 +357,26 @@ async def test_an_open_write_transaction_does_not_hold_up_committed_rows(shop, m
         shop.execute("ROLLBACK")
         await shop.status(backlog=0, relayed=5)
     assert shop.charged == [1, 2, 3, 4, 5]
+
+
+@only_sqlite
+@pytest.mark.endure
+async def test_no_row_runs_before_the_write_lock_lets_the_leader_note_it(shop, monkeypatch):
+    offer = SqliteTable.offer
+
+    async def lock_first(table, row_ids, *, insist):
+        monkeypatch.setattr(SqliteTable, "offer", offer)
+        shop.execute("BEGIN IMMEDIATE")
+        await offer(table, row_ids, insist=insist)
+
+    monkeypatch.setattr(SqliteTable, "offer", lock_first)
+    monkeypatch.setattr("fencepost.sources.sqlite._CREATE_TIMEOUT_MS", 0)
+    shop.fill(5)
+    async with shop.node():
+        await shop.status(state="unavailable")
+        assert shop.charged == []
+        shop.execute("ROLLBACK")
+        await eventually_async(lambda: shop.charged == [1, 2, 3, 4, 5])
 
 
 @pytest.mark.endure

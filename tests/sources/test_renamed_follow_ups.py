@@ -1,21 +1,28 @@
 """Below feature level 8, a follow-up that takes effect just before the cluster is lost is not repeated by a restore."""
 
 import asyncio
+from contextlib import ExitStack
 
 import pytest
 
 from fencepost.jepsen.sim.table import SimTable
 from fencepost.outbox.state.codec import Retention
 from fencepost.outbox.state.invariants import check
+from fencepost.sources.agreement import gate
 from fencepost.sources.renamed_follow_ups import HOLD_S
 
+from ..floor import without_floor
 from .recovering import sql
 from .reporting import Shop
 
 
 @pytest.fixture
-def shop(request):
-    with Shop(level=7, **getattr(request, "param", {})) as shop:
+def shop(request, monkeypatch):
+    """Its log stays at level 7, and its follow-ups wait as they do after a recent raise."""
+    monkeypatch.setattr(gate, "may_be_renamed", lambda machine, level_index: True)
+    with ExitStack() as old, Shop(level=7, **getattr(request, "param", {})) as shop:
+        old.enter_context(without_floor())
+        shop.bring_in_floor = old.close
         shop.order("first")
         shop.work()
         yield shop
@@ -34,6 +41,7 @@ def test_ledger_is_asked_about_a_follow_up_whose_success_was_not_kept(shop, rest
     assert shop.calls[-1] == ("relay", "succeeded", 2)
     if restarts:
         ledger.go_down()
+    shop.bring_in_floor()
     shop.restore(saved)
     shop.work()
     if restarts:
@@ -68,6 +76,7 @@ def test_ending_is_reported_once_if_a_restored_copy_claims_the_source_just_befor
     assert shop.calls == ["first", "paid"]
     if copy_goes_on:
         original = shop.save_log()
+        shop.bring_in_floor()
         shop.restore(saved)
         shop.work()
         shop.put_log(original)

@@ -7,7 +7,7 @@ from fencepost.jepsen.sim.effects import QueryableClient, ResourceClient
 from fencepost.jepsen.sim.table import SimTable
 from fencepost.outbox.capabilities import Occupied
 from fencepost.outbox.dispatch import ledger_check
-from fencepost.outbox.resource import Found
+from fencepost.outbox.resource import QueryStatus
 from fencepost.resources.common.errors import unavailable
 from fencepost.sources.address_watch import ASK_S
 
@@ -213,7 +213,7 @@ def test_query_names_its_server_and_one_that_fails_has_the_server_checked(shop, 
     query = QueryableClient.query
     monkeypatch.setattr(QueryableClient, "query", query_there)
     shop.work(3)
-    assert found() is Found.APPLIED
+    assert found() is QueryStatus.APPLIED
     servers.ledger = "other"
     assert found() is None
     shop.work(7)

@@ -11,7 +11,7 @@ from fencepost.base.units import SECOND
 from fencepost.jepsen.sim.table import SimTable
 from fencepost.outbox.dispatch.calls.batch import attempt_of
 from fencepost.outbox.dispatch.policy import DispatchPolicy
-from fencepost.outbox.resource import ID_TAKEN, Found
+from fencepost.outbox.resource import ID_TAKEN, QueryStatus
 from fencepost.outbox.state.codec import OMITTED_RESULT, Retention
 from fencepost.outbox.state.invariants import check
 from fencepost.outbox.state.machine import OutboxMachine
@@ -19,6 +19,7 @@ from fencepost.outbox.state.on_end import OnEnd
 from fencepost.resources.common.ledger.query import answer
 from fencepost.resources.common.outcomes import Known
 
+from ..floor import without_floor
 from .recovering import sql
 from .reporting import Shop
 
@@ -29,8 +30,9 @@ KEEPING = {"keep_rows": True}
 @pytest.fixture
 def shop(request):
     with Shop(**{"keep_rows": False, **getattr(request, "param", {})}) as shop:
-        shop.order("first")
-        shop.work()
+        with without_floor():
+            shop.order("first")
+            shop.work()
         yield shop
         check(machine := shop.node("n1").machine)
         (copy := OutboxMachine()).restore(machine.snapshot())
@@ -98,7 +100,7 @@ def test_ledger_finds_a_follow_up_that_it_has_applied_with_another_result(shop):
     submit(shop, "sent", "mail")
     other = attempt_of(shop.follow_ups("sent")[0], 2)._replace(digest=b"of another result")
     known, token = Known(b"of the first result", b"3"), FencingToken(2, 1)
-    assert answer(other, known, token) == (Found.APPLIED, b"3")
+    assert answer(other, known, token) == (QueryStatus.APPLIED, b"3")
     assert answer(other._replace(operation_id="sent"), known, token) is ID_TAKEN
 
 
@@ -169,6 +171,21 @@ def test_follow_up_that_was_in_doubt_is_in_doubt_again(shop):
     assert (shop.calls, shop.states("report")) == ([], ["in-doubt"])
 
 
+@pytest.mark.parametrize("shop", [KEEPING], indirect=True)
+@pytest.mark.parametrize(("how", "ending"), [("refusing", "failed"), ("doubting", "in-doubt")])
+def test_follow_up_of_a_resubmitted_command_gets_the_ending_that_was_kept(shop, how, ending):
+    redefine(shop, cards=OnEnd("mail", "report"))
+    saved = shop.save_log()
+    getattr(shop, how).add("report")
+    submit(shop, "paid", "cards")
+    getattr(shop, how).clear()
+    restore(shop, saved, "cards")
+    shop.kill("n1")
+    shop.work()
+    submit(shop, "paid", "cards")
+    assert (shop.states("report"), [each for each in shop.calls if each != "paid"]) == ([ending], [])
+
+
 def test_dropped_follow_up_is_not_reported_itself(shop):
     restore(shop, back_up_while_it_waits(shop, "sent", "mail"), "mail")
     assert (shop.states("relay"), shop.states("report")) == (["cancelled"], [])
@@ -232,6 +249,22 @@ def test_follow_up_of_a_command_from_the_backup_is_not_sent_again_to_a_naked_res
     assert [each.state for each in shop.follow_ups("new")] == ["succeeded"]
 
 
+@pytest.mark.parametrize("resource", ["db", "cards"])
+@pytest.mark.parametrize("is_chained", [False, True])
+def test_follow_up_of_a_resubmitted_command_is_not_sent_again_to_a_naked_resource(shop, resource, is_chained):
+    redefine(shop, **{resource: OnEnd("db", "relay") if is_chained else OnEnd("mail", "report")})
+    shop.on_end["db", "relay"] = OnEnd("mail", "report")
+    shop.kill("n1")
+    shop.work()
+    saved = shop.save_log()
+    submit(shop, "paid", resource)
+    before = told(shop)
+    restore(shop, saved, resource)
+    for name in ("paid", "new"):
+        submit(shop, name, resource)
+    assert (shop.states("report"), sorted(told(shop))) == (["in-doubt", "succeeded"], sorted(before * 2))
+
+
 def test_follow_up_of_a_slow_new_command_is_sent_whatever_the_horizon(shop):
     cards = shop.resources["cards"]
     cards.spec = cards.spec._replace(dispatch=DispatchPolicy(horizon_ns=5 * SECOND))
@@ -257,7 +290,7 @@ def test_each_failure_of_a_command_is_reported_once(shop):
         assert told(shop) == [("credit", "failed")] * expected
 
 
-@pytest.mark.parametrize("shop", [SHORT], indirect=True)
+@pytest.mark.parametrize("shop", [{"retention": Retention(5 * SECOND, 0, 1)}], indirect=True)
 @pytest.mark.parametrize("is_restored", [False, True])
 @pytest.mark.parametrize("target", ["db", "cards"])
 def test_identical_command_that_returns_after_the_retention_gets_its_follow_up(shop, is_restored, target):
@@ -287,7 +320,7 @@ def test_doubt_is_not_reported_after_a_success_that_was_not_kept(shop, monkeypat
     assert told(shop) == [("credit", "succeeded")]
 
 
-@pytest.mark.parametrize("shop", [{"retention": Retention(20 * SECOND, 0), **KEEPING}], indirect=True)
+@pytest.mark.parametrize("shop", [{"retention": Retention(20 * SECOND, 0, 1), **KEEPING}], indirect=True)
 def test_kept_row_does_not_repeat_its_follow_up_in_a_later_round(shop):
     shop.work(10)
     saved, ledger = shop.save_log(), shop.resources["db"]
@@ -332,6 +365,13 @@ def test_follow_up_is_not_held_for_a_restored_copy(shop):
     assert len(told(shop)) == 2
 
 
+def restart_at_the_floor(shop):
+    assert shop.node("n1").machine.level == 7
+    shop.kill("n1")
+    shop.work()
+    assert shop.node("n1").machine.level == 8
+
+
 @pytest.mark.parametrize("shop", [{"level": 7, **KEEPING}], indirect=True)
 @pytest.mark.parametrize("upgraded", ["before the loss", "after the restore"])
 def test_upgrade_between_the_backup_and_the_restore_repeats_nothing(shop, upgraded):
@@ -343,7 +383,7 @@ def test_upgrade_between_the_backup_and_the_restore_repeats_nothing(shop, upgrad
         shop.restore(saved)
         shop.work()
     shop.call("cluster.upgrade")
-    assert shop.node("n1").machine.level == 8
+    assert shop.node("n1").machine.level >= 8
     if upgraded == "before the loss":
         shop.order("paid", "mail")
         shop.work(1)
@@ -354,9 +394,12 @@ def test_upgrade_between_the_backup_and_the_restore_repeats_nothing(shop, upgrad
 
 
 @pytest.mark.parametrize("shop", [{"level": 7, **KEEPING}], indirect=True)
-def test_backup_from_before_the_upgrade_repeats_no_follow_up_whose_ending_was_not_kept(shop, monkeypatch):
+@pytest.mark.parametrize("level", [8, 9])
+def test_backup_from_before_the_upgrade_repeats_no_follow_up_whose_ending_was_not_kept(shop, monkeypatch, level):
     saved = shop.save_log()
-    shop.call("cluster.upgrade")
+    restart_at_the_floor(shop)
+    if level == 9:
+        shop.call("cluster.upgrade")
     with monkeypatch.context() as patch:
         patch.setattr(SimTable, "keep_endings", lambda *_: asyncio.Event().wait())
         shop.order("paid", "cards")
@@ -368,6 +411,7 @@ def test_backup_from_before_the_upgrade_repeats_no_follow_up_whose_ending_was_no
 
 @pytest.mark.parametrize("shop", [{"level": 7, **KEEPING, **SHORT}], indirect=True)
 def test_follow_ups_stop_waiting_a_retention_period_after_the_upgrade(shop, monkeypatch):
+    restart_at_the_floor(shop)
     shop.call("cluster.upgrade")
     for name in ("a", "b", "c"):
         shop.order(name)

@@ -11,6 +11,7 @@ from fencepost.client.api import Client
 from fencepost.outbox.requests import Answer, AnswerStatus, SubmitRequest
 from fencepost.transport import listener
 from fencepost.transport.acceptor import Acceptor
+from fencepost.transport.door import Door
 from fencepost.transport.wire import codec
 from fencepost.transport.wire.codec import Hello
 from fencepost.transport.wire.handshake import hello_of_client, hello_to_peer
@@ -211,7 +212,9 @@ async def test_unavailable_address_has_restartable_exit_code() -> None:
     for address in ("late.test:7001", "elsewhere.test:7001"):
         resolver = FakeResolver()
         resolver.table["elsewhere.test"] = [("192.0.2.1", 7001)]  # Reserved for documentation, so no machine has it.
-        acceptor = Acceptor(address, "peer", asyncio.Protocol, lambda error: b"", None, resolver)
+        acceptor = Acceptor(
+            address, "peer", asyncio.Protocol, lambda error: b"", None, resolver, door=Door(insecure=True)
+        )
         with pytest.raises(ConfigurationError, match="cannot listen") as caught:
             await acceptor.start()
         assert (caught.value.code, caught.value.exit_code) == ("ADDRESS_UNAVAILABLE", 1)

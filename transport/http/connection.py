@@ -23,6 +23,7 @@ from __future__ import annotations
 import asyncio
 import re
 from collections.abc import Callable
+from functools import cached_property
 from math import inf
 from typing import Any, NoReturn, Protocol
 from urllib.parse import unquote
@@ -79,6 +80,8 @@ class Port(Protocol):
     body_bytes_max: int
     allowance: float
 
+    def admits_anonymous(self, transport: asyncio.BaseTransport) -> bool: ...
+
     def entered(self, connection: HttpConnection) -> None: ...
 
     def left(self, connection: HttpConnection) -> None: ...
@@ -123,6 +126,10 @@ class HttpConnection(asyncio.Protocol):
     @property
     def serves_api(self) -> bool:
         return self.trusted and self.port.public
+
+    @cached_property
+    def needs_credential(self) -> bool:
+        return not self.port.admits_anonymous(self.socket)
 
     def trust(self) -> None:
         """Record that the caller is authorized, so that this request and the next are not throttled."""

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections import deque
-from ipaddress import ip_address
 from math import inf
 from typing import Any
 
@@ -15,6 +14,7 @@ from ...base.errors import Busy, FencepostError
 from ...base.logs import get_logger
 from ..acceptor import Acceptor
 from ..address import Resolver
+from ..door import DEFAULT_DOOR, Door
 from ..tls.node import NodeTls
 from .connection import HttpConnection, last_response
 from .messages import problem_of
@@ -59,12 +59,11 @@ class HttpPort(Acceptor):
         public: bool = False,
         resolver: Resolver | None = None,
         tls: NodeTls | None = None,
+        door: Door = DEFAULT_DOOR,
     ) -> None:
         self.app = app
         self.body_bytes_max = body_bytes_max
         self.public = public
-        self.exposed = False
-        """Whether the port is bound to a non-loopback address."""
         self.tasks: set[asyncio.Task[Any]] = set()
         self.open: dict[HttpConnection, None] = {}
         self.allowance = 0.0
@@ -73,11 +72,10 @@ class HttpPort(Acceptor):
         self._connections_max = connections_max
         self._sweeper: asyncio.TimerHandle | None = None
         self._releaser: asyncio.TimerHandle | None = None
-        super().__init__(listen, "http", lambda: HttpConnection(self), _refusal, _LOG, resolver, tls)
+        super().__init__(listen, "http", lambda: HttpConnection(self), _refusal, _LOG, resolver, tls, door)
 
     async def start(self) -> None:
         await super().start()
-        self.exposed = any(not ip_address(host.partition("%")[0]).is_loopback for host in self.hosts)
         self._sweep()
 
     async def close(self) -> None:

@@ -20,7 +20,6 @@ from contextlib import contextmanager, suppress
 
 from msgspec import structs
 
-from ...base.drills import is_drill
 from ...base.errors import DirectoryCopied, FencepostError, HandshakeRefused, StorageError, TransportError
 from ...base.logs import get_logger
 from ...raft.core.configuration import Configuration
@@ -73,8 +72,6 @@ class PeerIdentities:
         """For each peer: ``forwarding_port`` of its latest handshake."""
         self.handshakes = 0
         """How many handshakes have been accepted, so that what follows from them can be kept until the next."""
-        self.lacking_kinds: dict[str, set[str]] = {}
-        """The peers whose latest handshake lacked some of this node's kinds of command, with those kinds."""
 
     def has_met(self, peer: str) -> bool:
         """Whether the peer is known to have run, to this process, an earlier one or the log."""
@@ -107,7 +104,8 @@ class PeerIdentities:
     def check_welcome(self, peer: str, welcome: Welcome) -> None:
         """Check a peer that this node dialled. Raises :class:`HandshakeRefused` or a storage error."""
         with self._checking(peer):
-            check_welcome(self._node, peer, welcome, known_instances=self._known_instances)
+            known = {} if self.history.is_founding() else self._known_instances
+            check_welcome(self._node, peer, welcome, known_instances=known)
             self._admit(welcome, dialled=True)
         self.history.accepted_by(peer)
 
@@ -115,7 +113,7 @@ class PeerIdentities:
         """Check a peer that dialled this node. Raises the same errors as ``check_welcome``."""
         # A node that waits to join is dialled only by the cluster that has added it. If an earlier contact with a wrong
         # directory made it refuse that cluster's leader, it could never read the record.
-        known = {} if self.history.waits_to_join else self._known_instances
+        known = {} if self.history.waits_to_join or self.history.is_founding() else self._known_instances
         try:
             with self._checking(hello.node_id):
                 check_peer_hello(self._node, hello, peers=self.peers, known_instances=known, retired=self.retired)
@@ -141,18 +139,6 @@ class PeerIdentities:
         own = self.history.origin
         check_imported(peer.node_id, peer.origin, own, is_founder=bool(peer.bootstrap_digest))
         check_imported(self._node.node_id, own, peer.origin, is_founder=bool(self._node.bootstrap_voters))
-        if is_drill(self.history.origin) and not peer.drills:
-            raise HandshakeRefused(
-                f"this is a drill, and the version of node {peer.node_id} would use its resources without permission",
-                next_step=f"upgrade {peer.node_id}",
-            )
-        # A peer of an older version that has the same origin is accepted. It can only have got that origin from a
-        # released member, so the cluster is no longer held, and this node has yet to learn that.
-        if self.history.is_held() and not peer.holds and peer.origin != own:
-            raise HandshakeRefused(
-                f"this cluster is held, and the version of node {peer.node_id} would execute its commands",
-                next_step=f"upgrade {peer.node_id}",
-            )
         self._check_process(peer.node_id, peer.instance_id, peer.boot, peer.process, dialled=dialled)
         self._check_level(peer)
         self.history.adopt_origin(peer.node_id, peer.origin, dialled=dialled)
@@ -162,9 +148,6 @@ class PeerIdentities:
         self.programs[peer.node_id] = peer.program
         self.forwarding_ports[peer.node_id] = peer.forwarding_port
         self.handshakes += 1
-        self.lacking_kinds.pop(peer.node_id, None)
-        if peer.command_kinds and (lacking := {*self._node.command_kinds} - {*peer.command_kinds}):
-            self.lacking_kinds[peer.node_id] = lacking
 
     def _check_level(self, peer: Hello | Welcome) -> None:
         try:
@@ -175,7 +158,7 @@ class PeerIdentities:
             # Sending the LevelUnsupported error itself would stop the peer too.
             raise HandshakeRefused(f"node {self._node.node_id} is stopping: {error.message}") from error
         if self._node.levels is not None:
-            self._node.levels.admit(peer.node_id, peer.supported_level, peer.boot)
+            self._node.levels.admit(peer.node_id, peer.supported_level)
 
     def admitted(self, peer: str, connection: FramedConnection) -> None:
         self._connections[peer] = [*self._open_connections(peer), connection]

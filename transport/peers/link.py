@@ -111,9 +111,6 @@ class DialledConnection(OutgoingConnection):
         self._link.owner.welcomed(self._link.peer, body, self)
         self._link.client_address = body.client_address
         self._link.advertised = body.peer_address
-        self._link.takes_digests = body.state_digests
-        self._link.takes_clocks = body.clocks
-        self._link.takes_reports = body.reports
 
     def drained(self) -> None:
         self.queues.drained()
@@ -157,9 +154,6 @@ class PeerLink:
         self.owner = owner
         self.limits = limits
         self.client_address = ""
-        self.takes_clocks = False
-        self.takes_digests = False
-        self.takes_reports = False
         self.connection: DialledConnection | None = None
         """Set while connected, after the handshake."""
         self.dropped = 0

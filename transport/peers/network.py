@@ -16,17 +16,14 @@ from ...base.errors import AcknowledgedLost, FencepostError, NotAMember
 from ...raft.core.level import LevelUnsupported
 from ...raft.core.messages import (
     AppendEntries,
-    ClockQuery,
-    ClockReading,
     InstallSnapshot,
     Message,
-    NodeReport,
-    StateDigest,
 )
 from ...raft.ports import Clock, PeerHandler, Randomness
 from ..address import Resolver, ThreadResolver, dialable, format_address, host_of, parse_address
 from ..backoff import SystemRandomness
 from ..connection import FramedConnection
+from ..door import DEFAULT_DOOR, Door
 from ..server import AcceptedConnection, Port
 from ..tls.node import NodeTls
 from ..wire.codec import Hello, Welcome, encode_message
@@ -69,6 +66,7 @@ class PeerTransport:
         on_failure: Callable[[BaseException], None] | None = None,
         log: Any = None,
         tls: NodeTls | None = None,
+        door: Door = DEFAULT_DOOR,
         forwarded: Callable[[], AcceptedConnection] | None = None,
     ) -> None:
         for address in peers.values():
@@ -102,6 +100,7 @@ class PeerTransport:
             log=log,
             resolver=self._resolver,
             tls=tls,
+            door=door,
         )
         self._links: dict[str, PeerLink] = {}
         self._leaving: list[DialledConnection] = []
@@ -136,13 +135,6 @@ class PeerTransport:
         if type(message) is InstallSnapshot:
             # The encoding is not cached: a chunk is large and has one recipient.
             path.send_bulk(encode_message(message))
-            return
-        kind = type(message)
-        if (kind is StateDigest and not path.takes_digests) or (kind is NodeReport and not path.takes_reports):
-            return  # An older peer would reject the frame.
-        if not path.takes_clocks and kind in (ClockQuery, ClockReading):
-            if type(message) is ClockQuery:  # An older peer cannot answer this query, so answer in its place.
-                self.handler.receive(to, ClockReading(message.sent_at, None))
             return
         if message is not self._encoded:
             self._frame = encode_message(message)

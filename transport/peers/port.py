@@ -46,9 +46,6 @@ class PeerConnection(AcceptedConnection):
         """The send queues, which are created when this node first sends on the connection."""
         self.peer = ""
         self.client_address = ""
-        self.takes_clocks = False
-        self.takes_digests = False
-        self.takes_reports = False
 
     def received(self, frame_type: int, body: Any) -> None:
         if self.known and frame_type in MESSAGE_TYPES:
@@ -69,6 +66,8 @@ class PeerConnection(AcceptedConnection):
             is_known = self.certificate is not None and not tls.revoked(self.certificate)
             check_is_peer(self._owner.node, hello, names_host=is_known)
             tls.check_node(self.certificate, hello.node_id)
+        else:
+            self.require_own_user("run all nodes of this machine as one user, or give them TLS")
         self._owner.greeted(hello)
 
     def _greet(self, hello: Hello) -> None:
@@ -78,9 +77,6 @@ class PeerConnection(AcceptedConnection):
         self.hello = hello
         self.peer = hello.node_id
         self.client_address = hello.client_address
-        self.takes_digests = hello.state_digests
-        self.takes_clocks = hello.clocks
-        self.takes_reports = hello.reports
         self._owner.arrived(self)
 
     def send(self, frame: bytes, *, heartbeat: bool) -> None:

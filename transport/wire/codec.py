@@ -85,7 +85,7 @@ class Hello(msgspec.Struct, frozen=True):
     """A digest of the cluster's initial voters as the sender knows them; empty if the sender joined later."""
     boot: int = 0
     process: str = ""
-    """See :class:`~.handshake.LocalNode`. Clients and older peers send neither ``boot`` nor ``process``."""
+    """See :class:`~.handshake.LocalNode`. Clients send neither ``boot`` nor ``process``."""
     supported_level: int = 1
     level: int = 1
     level_needs: str = ""
@@ -108,7 +108,7 @@ class Hello(msgspec.Struct, frozen=True):
     origin: str = ""
     """The founding, backup or recovery that a peer's log comes from (history.py); empty if it does not know."""
     no_machine: bool = False
-    """Whether a peer runs without an application's state machine. Older peers do not say."""
+    """Whether a peer runs without an application's state machine."""
     machine_version: int = 0
     """The version of a peer's state machine; 0 if it has none or does not say. Above 0, it accepts ``Stalled``."""
     command_kinds: tuple[str, ...] = ()
@@ -128,9 +128,9 @@ class Hello(msgspec.Struct, frozen=True):
     is_new: bool = False
     """Whether the sender, if it is a founder, gives up when it meets an older cluster (founders.py)."""
     forwarding_port: int = 0
-    """The number of a peer's peer port, if it takes forwarded requests there. Up to 0.7.0, peers do not."""
+    """The number of a peer's peer port, where it takes forwarded requests."""
     holds: bool = False
-    """Whether the peer's version supports holds. An older version would execute a held cluster's commands."""
+    """Whether the peer's version supports holds."""
 
     def __repr__(self) -> str:
         return f"<Hello of {self.role!r} {self.node_id!r}>"  # Without the token.

@@ -1,16 +1,16 @@
 """Decides whether a founder has met an older cluster of its own id, without I/O.
 
 A node that has run alone does not become a cluster by getting ``peers``, because its membership is in its log. The
-other nodes would found a second cluster: they are a majority of their own list, and need no answer from it.
+other nodes would wait for ever for its vote in their first election. So the older cluster refuses a *new* founder,
+whose log is empty, with :class:`ClusterExists`, and that founder stops for good.
 
-So the older cluster refuses a *new* founder with :class:`ClusterExists`, and that founder stops for good. A founder is
-new while its log is empty, and also for a short time after the founding, because the older node may have been down
-when the founders elected a leader. After that time or a restart, programs may depend on either cluster, and only an
-operator can choose. Both clusters then go on, and report each other.
+Up to 0.8.0 a majority could found a cluster, and its nodes call themselves new for two minutes more. After that,
+programs may depend on either cluster, and only an operator can choose. Both then go on, and report each other.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from datetime import UTC, datetime
 
 from ...base.errors import ClusterExists
@@ -18,10 +18,6 @@ from ...base.units import SECOND
 
 FOUNDING = "founding by "
 """How the origin of a founded cluster begins."""
-NEW_FOR_NS = 120 * SECOND
-"""For how long a founder stays new after the founding. A leftover directory that starts later cannot stop a cluster."""
-HAS_LOG = "; this node's own log may hold requests that were acknowledged, and that the older cluster lacks"
-"""The end of the reason if the founder's cluster has had a leader."""
 _FOUNDED_ON = " on "
 _EXISTS = "an older cluster of this id exists"
 _OTHER_PEERS = "this member was first started with other peers"
@@ -35,6 +31,10 @@ def founder_name(node_id: str, instance_id: str, now_ns: int) -> str:
 def founded_on(origin: str) -> str:
     """The time of a founding, as sortable text. Older versions recorded none, so their foundings sort first."""
     return origin.partition(_FOUNDED_ON)[2]
+
+
+def waits_for(voters: Iterable[str]) -> str:
+    return f"a new cluster's first election needs every voter, and waits for {', '.join(voters)}"
 
 
 def is_older(origin: str, *, has_log: bool, than: str) -> bool:
@@ -62,9 +62,8 @@ def cluster_exists(founder: str, reason: str) -> ClusterExists:
         start = f"start it with the first voters as its peers or, if it was added later, with {join}"
     else:
         start = f"start it with {join}, and add it with `fencepost member add {founder} HOST:PORT` or add_member()"
-    first = "choose which cluster to keep; to keep the older one, " if reason.endswith(HAS_LOG) else ""
     return ClusterExists(
         reason,
-        next_step=f"{first}move the data directory of {founder} away, and its machine's files if it has any; {start}; "
+        next_step=f"move the data directory of {founder} away, and its machine's files if it has any; {start}; "
         "see:  fencepost explain CLUSTER_EXISTS",
     )

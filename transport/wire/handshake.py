@@ -28,7 +28,7 @@ from ...base.errors import (
     InstanceChanged,
     NotAMember,
 )
-from ...raft.core.level import FIRST_VERSIONS, SUPPORTED_LEVEL, KnownLevels
+from ...raft.core.level import FIRST_VERSIONS, SUPPORTED_LEVEL, KnownLevels, check_release
 from ..address import dialable
 from .codec import Hello, Welcome
 
@@ -114,6 +114,7 @@ def welcome_to_peer(local: LocalNode) -> Welcome:
         bootstrap_digest=local.bootstrap_digest,
         boot=local.boot,
         process=local.process,
+        # The previous release sends these messages, and admits a node to a drill or a hold, only if they are announced.
         state_digests=True,
         clocks=True,
         reports=True,
@@ -173,6 +174,7 @@ def check_peer_hello(
             next_step=f"correct the address of {hello.to_node_id} in the configuration of {hello.node_id}",
         )
     _check_node_id(local, hello.node_id)
+    check_release(hello.node_id, hello.supported_level)
     if hello.node_id in retired and hello.node_id not in peers:
         raise NotAMember(
             f"node {hello.node_id} is not a member of cluster {local.cluster_id!r}: it was removed",
@@ -199,6 +201,7 @@ def check_welcome(local: LocalNode, to_node_id: str, welcome: Welcome, *, known_
             next_step=f"correct the address of {to_node_id} in the configuration of {local.node_id}",
         )
     _check_node_id(local, welcome.node_id)
+    check_release(welcome.node_id, welcome.supported_level)
     _check_instance(local, welcome, known_instances, is_peer=True)
     _check_bootstrap(local, welcome.node_id, welcome.bootstrap_digest)
 
@@ -252,6 +255,7 @@ def check_welcome_to_client(cluster_id: str, welcome: Welcome, *, incarnation: i
             f"node {welcome.node_id} belongs to cluster {welcome.cluster_id!r}, not to {cluster_id!r}",
             next_step="check the endpoints",
         )
+    check_release(welcome.node_id, welcome.supported_level)
     if welcome.incarnation < incarnation:
         raise IncarnationMismatch(
             f"node {welcome.node_id} has incarnation {welcome.incarnation} of cluster {welcome.cluster_id!r}, "
@@ -323,7 +327,7 @@ def _check_instance(
 
 
 def _check_bootstrap(local: LocalNode, node_id: str, digest: str) -> None:
-    """Check that both nodes have the same initial voters. Older versions and nodes that joined later are exempt."""
+    """Check that both nodes have the same initial voters. Nodes that joined later are exempt."""
     own = local.bootstrap_digest
     if own and digest and own != digest:
         raise BootstrapMismatch(

@@ -83,9 +83,9 @@ class History:
         first_founder: bool = False,
         configuration: Callable[[], Configuration] = lambda: Configuration(()),
         has_log: Callable[[], bool] = lambda: True,
+        is_founding: Callable[[], bool] = lambda: False,
         now_ns: Callable[[], int] = lambda: 0,
         changed: Callable[[bool], None] = lambda disconnect: None,
-        is_held: Callable[[], bool] = lambda: False,
     ) -> None:
         self._node_id = node_id
         self.origin = origin
@@ -96,13 +96,14 @@ class History:
         self._admitted_origins = {origin} - {""}
         self._accepted_by = set(met)
         self._first_founder = first_founder
-        self._new_until_ns: int | None = None
-        """Set if this process has learned of its cluster's founding, and did not find it in the data directory."""
         self._configuration = configuration
         self._has_log = has_log
+        self.is_founding = is_founding
+        """Whether this node waits for a first election. It then binds no peer to a data directory, because a founder
+        that is excluded would keep that election from ever taking place.
+        """
         self._now_ns = now_ns
         self._changed = changed
-        self.is_held = is_held
         self._conflicts: dict[str, str] = {}
         self._rivals: dict[str, tuple[str, int]] = {}
         """For each node of a second cluster: the reason, and when that node last dialled this one."""
@@ -120,7 +121,7 @@ class History:
     @property
     def is_new(self) -> bool:
         """Whether this node, if it is a founder, gives up when it meets an older cluster."""
-        return not self._has_log() or (self._new_until_ns is not None and self._now_ns() < self._new_until_ns)
+        return not self._has_log()
 
     def check_founder(self, hello: Hello, own_digest: str) -> None:
         """Raise :class:`ClusterExists` if a new founder of another cluster dials, and this node's cluster is older."""
@@ -141,7 +142,7 @@ class History:
     def answers_for(self, peer: str) -> bool:
         """Whether this node may tell a peer that it is excluded. Both must be members."""
         members = self._configuration().members
-        return peer in members and self._node_id in members
+        return peer in members and self._node_id in members and not self.is_founding()
 
     def check_included(self) -> None:
         """Raise :class:`HistoryConflict` if this node is excluded."""
@@ -174,8 +175,6 @@ class History:
     def take_origin(self, origin: str) -> None:
         """Set the origin, also in place of one that was taken from a peer, and drop the peers that have another."""
         if origin != self.origin:
-            if not self.origin and origin.startswith(founders.FOUNDING):
-                self._new_until_ns = self._now_ns() + founders.NEW_FOR_NS
             self.origin = origin
             self._changed(bool(self._admitted_origins - {origin}))
 
@@ -217,7 +216,7 @@ class History:
             if isinstance(error, InstanceChanged):
                 self.disowned_by(peer)
             elif isinstance(error, ClusterExists):
-                self._exclude(error.message + founders.HAS_LOG * self._has_log())
+                self._exclude(error.message)
             elif isinstance(error, NotAMember):
                 self._exclude(f"{peer} says that it was removed from the cluster")
             elif isinstance(error, IncarnationMismatch) and self._first_founder:

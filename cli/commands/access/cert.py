@@ -1,4 +1,4 @@
-"""``fencepost cert issue|renew|show``: certificates from a CA for development. No cluster is contacted."""
+"""``fencepost cert init|issue|renew|show``: certificates from the cluster's own CA. No cluster is contacted."""
 
 from __future__ import annotations
 
@@ -12,9 +12,11 @@ import click
 from ....base.errors import CommandInvalid
 from ....base.principal import PEER, parse_roles
 from ....base.settings import parse_name
-from ....server.config.cluster_files import TLS_FOLDER, write_new
+from ....server.config.cluster_files import TLS_FOLDER, first_certificates, write_new
+from ....transport.address import host_of
 from ...app import PATH, Session, UsageProblem, subcommand
 from ...output import Column, Columns
+from ..cluster.init import about_certificates, parse_nodes
 
 folder_option = click.option(
     "--dir", "folder", metavar="DIR", type=PATH, help="The authority's directory. Default: that of --ca, or tls."
@@ -25,6 +27,24 @@ _days = click.option(
 _hosts = click.option(
     "--host", "hosts", multiple=True, metavar="HOST", help="Add a name or IP address at which clients reach the node."
 )
+
+
+@subcommand(
+    examples=(
+        "fencepost cert init --nodes n1=10.0.0.1:7001,n2=10.0.0.2:7001,n3=10.0.0.3:7001 --dir three",
+        "fencepost cert init --nodes n1=n1.example.com:7001 --dir single",
+    ),
+    help="Create an authority, a certificate for each node, and one for an administrator. `cluster init` does this by "
+    "itself; use it for embedded nodes, or to give a running cluster TLS. Nothing is overwritten.",
+)
+@click.option("--nodes", required=True, metavar="ID=HOST:PORT,…", help="The nodes and their peer addresses.")
+@folder_option
+def init(session: Session, nodes: str, folder: Path | None) -> None:
+    folder = folder or _default_folder(session)
+    files = first_certificates(folder, {node: host_of(peer) for node, peer in parse_nodes(nodes, tls=True).items()})
+    write_new(folder, files)
+    session.render.notice(about_certificates(folder))
+    _show(session, [path for path in files if path.suffix == ".crt"])
 
 
 @subcommand(

@@ -15,7 +15,6 @@ from ....base.errors import CommandInvalid
 from ....base.principal import make_token, parse_roles, parse_serial, token_hash
 from ...app import Session, subcommand
 from ...output import Column
-from ..cluster.upgrade import ask_upgraded_leader
 from .cert import find_certificate, folder_option
 
 _SERIAL = r"(?i)(0x|serial=)[0-9a-f:]+|[0-9a-f:]{12,}"
@@ -42,7 +41,7 @@ Otherwise a name such as db1 would be mistaken for a hexadecimal serial number.
 )
 def create(session: Session, name: str, roles: tuple[str, ...]) -> None:
     token = make_token(name, secrets.token_bytes(32))
-    body = ask_upgraded_leader(session, CreateToken(name, token_hash(token), parse_roles(roles)))
+    body = session.ask(CreateToken(name, token_hash(token), parse_roles(roles)))
     if session.render.machine:
         session.render.show_text("Token", {**to_wire(body), "token": token}, ())
     else:
@@ -55,7 +54,7 @@ def create(session: Session, name: str, roles: tuple[str, ...]) -> None:
     help="List the valid tokens, and the serial numbers of revoked certificates.",
 )
 def list_tokens(session: Session) -> None:
-    body = ask_upgraded_leader(session, ListTokens())
+    body = session.ask(ListTokens())
     columns = ("name", Column("roles", lambda row: " ".join(row.roles)), "created=created_ns", "by=created_by")
     footer = [f"revoked certificate {each.serial}" for each in body.revoked_certificates]
     session.render.show("TokenList", body, columns, rows="tokens", footer=footer)
@@ -67,7 +66,7 @@ def list_tokens(session: Session) -> None:
 )
 @click.argument("name")
 def revoke(session: Session, name: str) -> None:
-    body = ask_upgraded_leader(session, RevokeToken(name))
+    body = session.ask(RevokeToken(name))
     session.render.show_text("TokenRevocation", body, [f"revoked token {name}"])
 
 
@@ -97,5 +96,5 @@ def revoke_certificate(session: Session, certificate: str, folder: Path | None) 
             "no such certificate file; give a name, a file or a serial number, and begin a short number with 0x",
             next_step="fencepost cert show",
         )
-    body = ask_upgraded_leader(session, RevokeCertificate(serial))
+    body = session.ask(RevokeCertificate(serial))
     session.render.show_text("CertificateRevocation", body, [f"revoked certificate {serial}"])

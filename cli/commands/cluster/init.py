@@ -20,10 +20,9 @@ from ....server.config.cluster_files import (
     client_address,
     write_cluster,
 )
-from ....server.config.tls import exposure_warnings
 from ....storage.directory.identity import read_identity
 from ....storage.disk import RealDisk
-from ....transport.address import is_wildcard
+from ....transport.address import is_loopback, is_wildcard
 from ...app import PATH, Session, UsageProblem, subcommand
 
 _RESOURCE_EXAMPLE = """
@@ -44,7 +43,8 @@ _RESOURCE_EXAMPLE = """
         "fencepost cluster init --nodes n1=127.0.0.1:7001 --tls --out single --resources resources.toml",
     ),
     help="Write one configuration file per node, and a client file, into a folder. The address of a node is the "
-    f"one its peers use; clients use the port {CLIENT_PORT_OFFSET} above it. Nothing is overwritten.",
+    f"one its peers use; clients use the port {CLIENT_PORT_OFFSET} above it. With an address beyond loopback, "
+    "the files require TLS, unless you pass --insecure. Nothing is overwritten.",
 )
 @click.option("--nodes", required=True, metavar="ID=HOST:PORT,…", help="The nodes and their peer addresses.")
 @click.option("--out", required=True, metavar="DIR", type=PATH, help="Folder to write to.")
@@ -72,7 +72,7 @@ _RESOURCE_EXAMPLE = """
 @click.option(
     "--tls",
     is_flag=True,
-    help=f"Require TLS, serve HTTPS on the port {HTTP_PORT_OFFSET} above, and write a development authority with "
+    help=f"Require TLS, serve HTTPS on the port {HTTP_PORT_OFFSET} above, and write an authority with "
     "certificates for the nodes and an administrator into DIR/tls.",
 )
 @click.option(
@@ -89,6 +89,10 @@ def init(
     tls: bool,
     http: bool,
 ) -> None:
+    if tls and session.says_insecure:
+        raise UsageProblem("--tls and --insecure exclude each other; nothing was written")
+    http = http or tls
+    tls = tls or not (session.says_insecure or all(map(is_loopback, parse_nodes(nodes).values())))
     addresses = parse_nodes(nodes, tls=tls, http=http)
     first = None if grow is None else read_identity(RealDisk(), grow)
     if first is not None:
@@ -105,22 +109,17 @@ def init(
     if shared is not None:
         _read_resources(shared, "--definitions")
         shared = shared if shared.is_absolute() else Path(os.path.relpath(shared, out.resolve()))
-    insecure = session.settings.sources.get("insecure") == "flag --insecure"
-    if tls and insecure:
-        raise UsageProblem("--tls and --insecure exclude each other; nothing was written")
     files = write_cluster(
         out,
         addresses,
         cluster_id=cluster,
         definitions=definitions,
         tls=tls,
-        http=tls or http,
-        insecure=insecure,
+        http=http,
+        insecure=session.says_insecure,
         shared=str(shared or ""),
         grown_from=first,
     )
-    for warning in exposure_warnings(() if tls or insecure else addresses.values()):
-        session.render.warning(f"{warning} (cluster init --tls or --insecure)")
     starts = [f"fencepost node start --config {shlex.quote(str(out / f'{node}.toml'))}" for node in addresses]
     move, joins = [], []
     if first is not None:
@@ -133,18 +132,22 @@ def init(
     }
     lines = [
         f"cluster {cluster}: wrote {', '.join(str(path) for path in files if path.suffix == '.toml')}",
-        *([f"Certificates are in {out / TLS_FOLDER}. Keep ca.key secret; no node needs it."] if tls else []),
+        *([about_certificates(out / TLS_FOLDER)] if tls else []),
         *move,
         "Start each node in a separate shell:",
         *(f"  {line}" for line in starts),
         "Then:" if out == Path() else f"Then, in {out}:",
         *(f"  {line}" for line in (*joins, "fencepost status")),
     ]
-    if tls or http:
+    if http:
         scheme = "https" if tls else "http"
         body["pages"] = [f"{scheme}://{client_address(peer, HTTP_PORT_OFFSET)}/" for peer in addresses.values()]
         lines.append(f"The status page is at {body['pages'][0]}")
     session.render.show_text("ClusterInit", body, lines)
+
+
+def about_certificates(folder: Path) -> str:
+    return f"Certificates are in {folder}, and need `cert renew` within a year. Keep ca.key secret; no node needs it."
 
 
 def parse_nodes(text: str, *, tls: bool = False, http: bool = False) -> dict[str, str]:
@@ -161,10 +164,10 @@ def parse_nodes(text: str, *, tls: bool = False, http: bool = False) -> dict[str
             if node in found or node == "fencepost":
                 raise ValueError("the id is taken" if node in found else "the id would name the client file")
             if tls and node.lower() in ("ca", ADMIN, TLS_FOLDER):
-                raise ValueError("--tls needs that name for its own files")
+                raise ValueError("TLS needs that name for its own files")
             if is_wildcard(address):
                 raise ValueError("the other nodes cannot dial that; give the address at which they reach this one")
-            offsets = (CLIENT_PORT_OFFSET, HTTP_PORT_OFFSET) if tls or http else (CLIENT_PORT_OFFSET,)
+            offsets = (CLIENT_PORT_OFFSET, HTTP_PORT_OFFSET) if http else (CLIENT_PORT_OFFSET,)
             for each in (parse_address(address), *(client_address(address, offset) for offset in offsets)):
                 if each in used:
                     raise ValueError(f"{each} is already an address of {used[each]}")

@@ -10,12 +10,9 @@ import click
 
 from ....api.losses import LISTED_MAX, AcceptLoss, CheckLosses, ListLosses, LostCommand, RedoEffects
 from ....api.method import TIMEOUT_S, to_wire
-from ....api.status import GetStatus
 from ....base.errors import Busy, NotFound
-from ....base.levels import RECEIPTS_LEVEL
 from ....base.values import suggested
 from ....client.api import Client
-from ....raft.core.level import LevelTooLow
 from ...app import Session, subcommand
 from ...output import Column, Columns, Renderer
 from ..completers import resource_names
@@ -67,7 +64,7 @@ def losses(
 
 def _check(session: Session, name: str) -> None:
     try:
-        with suppress(NotFound):  # An older leader lacks the method, and the list reports an unknown name too.
+        with suppress(NotFound):  # The list reports an unknown name too.
             session.ask(CheckLosses(name), timeout_s=TIMEOUT_S)
     except Busy as error:
         recorded = suggested("cluster losses", name, "--recorded") if name else "fencepost cluster losses --recorded"
@@ -152,13 +149,6 @@ def redo(session: Session, resource: str, ids: tuple[str, ...], note: str) -> No
 def accept(session: Session, name: str, cancel: bool, take_new_rows: bool, apart: bool, note: str) -> None:
     if apart and (cancel or take_new_rows or not name):
         raise click.UsageError("--apart needs the NAME of a resource, and accepts no losses")
-    # An older leader would ignore "cancel" and run the commands. The cluster's level rules such a leader out, even if
-    # leadership moves between the two requests.
-    if cancel and session.ask(GetStatus()).feature_level < RECEIPTS_LEVEL:
-        raise LevelTooLow(
-            f"--cancel needs feature level {RECEIPTS_LEVEL}, below which the cluster cannot name its lost rows",
-            next_step="cancel the commands with 'fencepost command cancel ID', then accept without --cancel",
-        )
     request = AcceptLoss(name, note, cancel=cancel, take_new_rows=take_new_rows, apart=apart)
     body = session.ask(request, timeout_s=TIMEOUT_S)
     lines = [f"accepted: {each.message}" for each in body.accepted]

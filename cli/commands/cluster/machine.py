@@ -19,23 +19,17 @@ from ....api.machine import (
     ShrinkMachine,
     UpgradeMachine,
 )
-from ....api.method import R, Request, to_wire
+from ....api.method import to_wire
 from ....base.errors import CheckFailed, NoEndpoint, NoLeader
-from ....base.levels import VERDICTS_LEVEL
 from ....client.api import Client
 from ....outbox.health.machine import AFTER_CHANGED_RESULT, AFTER_FAILED_MIGRATION, AFTER_OVERRULED, after_split
 from ...app import Session, at_terminal, confirm, dry_run_option, subcommand, yes_option
 from .member import refusal_text, refused_members
-from .upgrade import ask_upgraded_leader
 
 MIGRATION_WAIT_S = 30.0
 SHRINK_WAIT_S = 3600.0
 _POLL_S = 0.1
 _DISMISS = "fencepost machine dismiss"
-
-
-def _ask(session: Session, request: Request[R]) -> R:
-    return ask_upgraded_leader(session, request, VERDICTS_LEVEL)
 
 
 @subcommand(
@@ -44,7 +38,7 @@ def _ask(session: Session, request: Request[R]) -> R:
     "abandoned proposals, a failed migration, whether the replicas differ, and whether a replay has changed results.",
 )
 def status(session: Session) -> None:
-    body = _ask(session, GetMachine())
+    body = session.ask(GetMachine())
     if session.render.format != "table":
         return session.render.show_text("MachineStatus", to_wire(body), ())
     columns = ("node", "connected", "version", "build", "sqlite")
@@ -121,13 +115,13 @@ def _remedies(body: MachineStatus) -> Iterator[str]:
     "stays, and the command says why. Results that a replay has changed stay changed.",
 )
 def dismiss(session: Session) -> None:
-    found = _ask(session, DismissFindings())
+    found = session.ask(DismissFindings())
     lines = [f"dismissed {line}" for line in _finding_lines(found)]
     if found.failed_migration:
         lines.append("the migration is tried again if every member has it; see:  fencepost machine status")
     if found.split:
         lines.append("the replicas are compared again; see:  fencepost machine status")
-    elif lines and _ask(session, GetMachine()).findings.split:
+    elif lines and session.ask(GetMachine()).findings.split:
         lines.append("the split stays; run this again to learn why")
     session.render.show_text("MachineDismissal", to_wire(found), lines or ["there is nothing to dismiss"])
 
@@ -140,7 +134,7 @@ def dismiss(session: Session) -> None:
 @dry_run_option
 @yes_option
 def upgrade(session: Session, dry_run: bool, yes: bool) -> None:
-    body = _ask(session, UpgradeMachine(dry_run=True))
+    body = session.ask(UpgradeMachine(dry_run=True))
     before = reached = body.previous_version
     if before == body.version:
         line = f"the machine's version is already {before}"
@@ -149,8 +143,8 @@ def upgrade(session: Session, dry_run: bool, yes: bool) -> None:
     else:
         if at_terminal() and not yes:
             confirm(f"Raise the machine's version from {before} to {body.version}, which ends all rollback")
-        earlier = _ask(session, GetMachine())
-        body = _ask(session, UpgradeMachine())
+        earlier = session.ask(GetMachine())
+        body = session.ask(UpgradeMachine())
         limit_s = session.settings.timeout_s(MIGRATION_WAIT_S)
         reached = session.run(lambda client: _migrated(client, earlier, body.version, limit_s))
         line = f"raised the machine's version from {before} to {reached}"
@@ -188,13 +182,13 @@ async def _migrated(client: Client, earlier: MachineStatus, version: int, limit_
 @dry_run_option
 @yes_option
 def keep(session: Session, node: str, dry_run: bool, yes: bool) -> None:
-    body = _ask(session, KeepState(node, dry_run=True))
+    body = session.ask(KeepState(node, dry_run=True))
     if not dry_run:
         if not yes:
             action = f"Discard the states of {', '.join(body.replaced)}, and copy that of {node}"
             action += f" ({body.loss})" if body.loss else ""
-            confirm(action, cluster_id=_ask(session, GetMachine()).cluster_id)
-        body = _ask(session, KeepState(node))
+            confirm(action, cluster_id=session.ask(GetMachine()).cluster_id)
+        body = session.ask(KeepState(node))
     line = f"kept the state of {node}; a copy of it replaces that of {', '.join(body.replaced)}"
     if dry_run:
         line = f"a copy of the state of {node} would replace that of {', '.join(body.replaced)}; nothing was changed"
@@ -212,8 +206,8 @@ def keep(session: Session, node: str, dry_run: bool, yes: bool) -> None:
 def shrink(session: Session, yes: bool) -> None:
     if at_terminal() and not yes:
         confirm("Rewrite the members' files, and let proposals wait meanwhile")
-    earlier = _ask(session, GetMachine())
-    _ask(session, ShrinkMachine())
+    earlier = session.ask(GetMachine())
+    session.ask(ShrinkMachine())
     members = session.run(lambda client: _rewritten(client, earlier, session.settings.timeout_s(SHRINK_WAIT_S)))
     body = {"members": [{"node": each.node, "rewrite": each.rewrite and to_wire(each.rewrite)} for each in members]}
     session.render.show_text("MachineShrink", body, list(map(_rewrite_line, members)))

@@ -41,7 +41,6 @@ SILENT_S = 5.0
 """A member that has not answered the leader for more than this many seconds counts as down."""
 SERIAL_TIMEOUT_S = 2.0
 """How long a node that is to be removed has to tell the serial number of its certificate."""
-NOT_IN_THIS_TERM = "not in this term"
 
 _CHANGE_COLUMNS = (
     "node",
@@ -115,9 +114,7 @@ def last_heard(row: Member) -> str:
     """When the leader last heard from another member."""
     if row.last_contact_s is not None:
         return f"{row.last_contact_s:.1f} s ago"
-    if row.silent_s is UNSET:  # A leader of an earlier release knows nothing of the time before its election.
-        return NOT_IN_THIS_TERM
-    return "never" if row.silent_s is None else f"over {int(row.silent_s)} s ago"
+    return "never" if row.silent_s is None or row.silent_s is UNSET else f"over {int(row.silent_s)} s ago"
 
 
 def is_lag_known(row: Member, refused: Sequence[str]) -> bool:

@@ -32,7 +32,7 @@ _HEADER = re.compile(r"\s*\[\[?\s*(?P<first>[A-Za-z0-9_-]+|\"[^\"]*\")[^\n]*")
         "fencepost member config n4 127.0.0.1:7004 --like n1.toml --out n4.toml",
         "fencepost member config n5 127.0.0.1:7005 --like n1.toml --client 127.0.0.1:8105 --out n5.toml",
     ),
-    help="Write the configuration file for a new node. Its settings and resources are copied from --like; the "
+    help="Write the configuration file for a new node. Its settings, TLS and resources follow --like; the "
     "peers come from the running cluster. Once started, the node waits for `fencepost member add`. Nothing is "
     "overwritten.",
 )
@@ -81,6 +81,14 @@ def config(
     if "advertise" in settings and client is None and is_wildcard(example.node.client):
         settings["client"] = _with_host_of(example.node.client, clients)
     web = _http_like(example.node, address, clients) if http is None else http
+    if not (example.tls.enabled or example.node.insecure or (is_loopback(address) and is_loopback(clients))):
+        if not session.says_insecure:
+            # A node with TLS could not talk to these members, so it would be of no use to write TLS for it alone.
+            raise UsageProblem(
+                f"other machines could reach {node}, so it needs TLS, which its cluster lacks; nothing was written",
+                next_step="give the members TLS first, with `fencepost cert init`, or pass --insecure",
+            )
+        settings["insecure"] = True
     own = node_tables(
         example.cluster.id,
         node,

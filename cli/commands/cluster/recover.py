@@ -12,16 +12,15 @@ import click
 
 from ....api.members import Membership
 from ....api.method import to_wire
-from ....base.drills import is_drill
 from ....raft.core.configuration import Configuration
 from ....storage.backup.forced_recovery import RecoveryPlan, force_recovery, preview_recovery, recovered_configuration
 from ....storage.directory.formatting import IDENTITY
-from ...app import PATH, Session, UsageProblem, at_terminal, confirm, dry_run_option, subcommand, yes_option
+from ...app import PATH, Session, UsageProblem, confirm, dry_run_option, subcommand, yes_option
 from ...offline import MEMBERS, members_text, surviving_outbox
 from ...output import Column, Columns
 from ...restore_warnings import restore_warnings, start_alone
 from ..parameters import incarnation_option
-from .holding import WITHOUT_HOLD, hold_option, until_release
+from .holding import hold_option, until_release
 from .init import parse_nodes
 
 _LOST_WORK = (
@@ -37,14 +36,14 @@ _LOST_WORK = (
 @subcommand(
     examples=(
         "fencepost cluster recover --unsafe --data-dir n1 --dry-run",
-        "fencepost cluster recover --unsafe --data-dir n1 --hold --yes",
+        "fencepost cluster recover --unsafe --data-dir n1 --yes",
     ),
     help="Rebuild the cluster from one stopped node after a majority of the data directories is permanently lost, "
     "or when status asks for a new incarnation. "
     "Its log may lack acknowledged commands, so wait instead if a lost node can come back. The cluster starts a "
     "new incarnation: old nodes are refused and must rejoin with empty directories. Choose the node with the "
     "highest last term, then the longest log, among those that kept their data; --dry-run shows both. "
-    "Asks for the cluster's id first. If "
+    "The recovered cluster executes nothing until 'cluster release'. Asks for the cluster's id first. If "
     "interrupted, run it again.",
 )
 @click.option("--unsafe", is_flag=True, help="Required: acknowledged commands may be lost.")
@@ -69,7 +68,7 @@ def recover(
     yes: bool,
 ) -> None:
     session.log_to_stderr("warning")
-    again = f"fencepost cluster recover --unsafe --data-dir {shlex.quote(str(data_dir))} --hold"
+    again = f"fencepost cluster recover --unsafe --data-dir {shlex.quote(str(data_dir))}"
     if not unsafe:
         raise UsageProblem(
             "acknowledged commands may be lost, so --unsafe is required; nothing was changed",
@@ -80,7 +79,7 @@ def recover(
     def configure(found: RecoveryPlan) -> Configuration:
         return recovered_configuration(found.identity.node_id, members, found.configuration.retired)
 
-    plan = preview_recovery(data_dir, incarnation=incarnation or 0, hold=hold)
+    plan = preview_recovery(data_dir, incarnation=incarnation or 0)
     configuration = configure(plan)
     outbox = surviving_outbox(data_dir, plan.last_index)
     inherited = restore_warnings(outbox)
@@ -96,12 +95,8 @@ def recover(
         for warning in warnings:
             session.render.warning(warning)
         if not yes:
-            action = f"Recover from {plan.identity.node_id} alone"
-            if at_terminal() and not (plan.hold or is_drill(plan.identity.origin)):
-                session.render.warning(WITHOUT_HOLD)
-                action += ", and without --hold"
-            confirm(action, cluster_id=plan.identity.cluster_id)
-        plan = force_recovery(data_dir, configure, incarnation=incarnation or 0, hold=hold)
+            confirm(f"Recover from {plan.identity.node_id} alone", cluster_id=plan.identity.cluster_id)
+        plan = force_recovery(data_dir, configure, incarnation=incarnation or 0)
     body = {
         "directory": str(data_dir),
         "cluster_id": plan.identity.cluster_id,
@@ -137,7 +132,7 @@ def recover(
     ]
     footer = list(warnings) if dry_run else [*_LOST_WORK, *_next(plan, configuration, data_dir)]
     if plan.hold and not dry_run:
-        footer += until_release(outbox.level)
+        footer += until_release()
     session.render.show("ClusterRecover", body, columns, footer=footer)
 
 

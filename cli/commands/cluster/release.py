@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
+from itertools import combinations
 
 import click
 
-from ....api.hold import LISTED_MAX, DueCommand, ReleaseCluster, Released, SourceCheck
+from ....api.hold import LISTED_MAX, RELEASE_TIMEOUT_S, DueCommand, ReleaseCluster, Released, SourceCheck
 from ....api.method import to_wire
+from ....api.status import GetStatus, Status
+from ....base.errors import FencepostError, WrongState
 from ....base.holds import release_without
+from ....client.api import Client
 from ...app import Session, dry_run_option, subcommand
 
-RELEASE_TIMEOUT_S = 60.0
+STATUS_TIMEOUT_S = 2.0
 _IN_USE = {
     True: "another cluster is at work on it",
     False: "no other cluster is at work on it",
@@ -21,8 +25,8 @@ _IN_USE = {
 
 @subcommand(
     examples=("fencepost cluster release --dry-run", "fencepost cluster release"),
-    help="Let a cluster that was restored or recovered with --hold claim its resources and sources, and execute "
-    "commands. The leader first watches the sources for some seconds, and refuses if another cluster is at work on "
+    help="Let a restored or recovered cluster claim its resources and sources, and execute "
+    "commands. The leader first watches the databases for some seconds, and refuses if another cluster is at work on "
     "one. --dry-run lists the commands that would start at once, and says whether each source has gone further than "
     "the backup. It is safe to repeat.",
 )
@@ -38,19 +42,36 @@ _IN_USE = {
 @click.option(
     "--unchecked",
     multiple=True,
-    metavar="SOURCE",
-    help="Go on if this source cannot be checked, and do not wait for its cancellations while it fails. Repeatable.",
+    metavar="NAME",
+    help="Go on if this resource seems to be in use, or if this source cannot be checked. Do not wait for that "
+    "source's cancellations while it fails. Repeatable.",
 )
 def release(session: Session, dry_run: bool, limit: int, unchecked: tuple[str, ...]) -> None:
-    body = session.ask(ReleaseCluster(dry_run, limit, unchecked), timeout_s=RELEASE_TIMEOUT_S)
+    async def ask(client: Client) -> Released:
+        _refuse_several_clusters(await client.ask_all(GetStatus(), timeout_s=STATUS_TIMEOUT_S))
+        return await client.ask(ReleaseCluster(dry_run, limit, unchecked))
+
+    body = session.run(ask, timeout_s=RELEASE_TIMEOUT_S)
     lines = [line for each in body.sources for line in _source(each)]
     if not body.was_held:
         lines.append("the cluster was released before")
     elif not body.sources:
-        lines.append("the cluster has no source, so nothing shows whether the old cluster is still at work")
+        lines.append("the cluster has no source, so an old cluster that is still at work may go unnoticed")
     if body.was_held:
         lines += _preview(body, unchecked) if dry_run else ["released"]
     session.render.show_text("ClusterRelease", {"dry_run": dry_run, **to_wire(body)}, lines)
+
+
+def _refuse_several_clusters(answers: Mapping[str, Status | FencepostError]) -> None:
+    """The release would reach one of them by chance, and clients would go on submitting to the others."""
+    leaders = {at: each for at, each in answers.items() if isinstance(each, Status) and each.confirmed}
+    for (here, one), (there, other) in combinations(leaders.items(), 2):
+        # With a voter in common, the leader has only changed between the two answers.
+        if one.incarnation == other.incarnation and not {*one.voters, *one.outgoing} & {*other.voters, *other.outgoing}:
+            raise WrongState(
+                f"nothing was released, because {here} and {there} lead separate clusters",
+                next_step="stop the nodes, and restore each again into an empty directory, all with the same --nodes",
+            )
 
 
 def _source(check: SourceCheck) -> Iterator[str]:
@@ -72,7 +93,7 @@ def _preview(body: Released, unchecked: tuple[str, ...]) -> Iterator[str]:
     if body.settled:
         yield f"commands that would not, because a source has their ending or cancellation: {body.settled:,}"
     yield "a command that ends after the release also starts its follow-up"
-    obstacles = [each for each in body.sources if each.obstacle]
+    obstacles = body.obstacles()
     for each in obstacles:
         yield f"the release would be refused, because {each.obstacle}; {each.remedy}"
     if not obstacles:

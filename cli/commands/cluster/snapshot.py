@@ -22,12 +22,12 @@ from ....storage.backup.paths import BackupWriter, is_stream, open_backup, open_
 from ....storage.backup.restore import drill_configuration, restore_directory, restored_configuration
 from ....storage.disk import Disk
 from ....storage.failures import disk_errors
-from ...app import PATH, Session, UsageProblem, subcommand, yes_option
+from ...app import PATH, Session, UsageProblem, subcommand
 from ...offline import MEMBERS, committed_state, counts_of, label_json, read_contents
 from ...output import Column, Columns
 from ...restore_warnings import restore_warnings, start_alone
 from ..parameters import data_dir_option, incarnation_option
-from .holding import WITHOUT_HOLD, confirm_restore_without_hold, hold_option, release_commands, until_release
+from .holding import RELEASE_COMMANDS, hold_option, until_release
 from .init import parse_nodes
 
 SAVE_TIMEOUT_S = 30.0
@@ -233,13 +233,13 @@ _WITH_MACHINE = (
 
 @subcommand(
     examples=(
-        "fencepost snapshot restore backup.snapshot restored-n1 --node n1 --hold",
-        "fencepost snapshot restore backup.snapshot new --node n1 --nodes n1=127.0.0.1:7001,n2=127.0.0.1:7002 --hold",
+        "fencepost snapshot restore backup.snapshot restored-n1 --node n1",
+        "fencepost snapshot restore backup.snapshot new --node n1 --nodes n1=127.0.0.1:7001,n2=127.0.0.1:7002",
     ),
     help="Create one node's data directory from a saved snapshot. Repeat for every node, with the same file and the "
     "same --nodes. The cluster starts a new incarnation, so its nodes and resources refuse any surviving old "
     "node. FILE may be a pipe, or - for standard input. DIR must be empty or missing. "
-    "Without --hold or --drill, the cluster executes commands as soon as it runs, so a typed command asks first.",
+    "The restored cluster is held: it executes and claims nothing until 'cluster release'.",
 )
 @click.argument("file", metavar="FILE", type=click.Path())
 @click.argument("directory", metavar="DIR", type=PATH)
@@ -250,7 +250,7 @@ _WITH_MACHINE = (
 @incarnation_option
 @hold_option
 @click.option("--drill", is_flag=True, help="Use no resource or source until 'cluster allow' names it.")
-@yes_option
+@click.option("--yes", is_flag=True, help="Has no effect, because a restore asks nothing.")
 def restore(
     session: Session,
     file: str,
@@ -266,7 +266,7 @@ def restore(
     if hold and drill:
         raise UsageProblem(
             "--hold and --drill cannot be combined; nothing was written",
-            next_step="use --hold to replace a cluster, or --drill to rehearse that",
+            next_step="leave out --drill to replace a cluster, or --hold to rehearse that",
         )
     disk, found = open_saved(file)
     members = None if nodes is None else parse_nodes(nodes)
@@ -284,10 +284,6 @@ def restore(
     inherited = restore_warnings(outbox)
     for warning in inherited.lines:
         session.render.warning(warning)
-    if not (hold or drill):
-        session.render.warning(WITHOUT_HOLD)
-        if not yes:
-            confirm_restore_without_hold()
     made = restore_directory(
         directory,
         found,
@@ -295,13 +291,12 @@ def restore(
         configuration=configuration,
         incarnation=found.label.incarnation + 1 if incarnation is None else incarnation,
         drill=drill,
-        hold=hold,
         disk=disk,
         read_state=lambda contents: read_contents(contents, found.label.snapshot.last_index),
     )
     others = [other for other in configuration.members if other != node]
     options = [*(["--nodes", nodes] if nodes else []), *(["--incarnation", str(incarnation)] if incarnation else [])]
-    options += ["--drill"] if drill else ["--hold"] if hold else []
+    options += ["--drill"] * drill
     source = f"./{file}" if file.startswith("-") and file != "-" else file
     commands = [
         shlex.join(["fencepost", "snapshot", "restore", source, f"DIR-of-{other}", "--node", other, *options])
@@ -314,12 +309,12 @@ def restore(
         "node": node,
         "incarnation": made.identity.incarnation,
         "drill": drill,
-        "hold": hold,
+        "hold": not drill,
         "instance_id": made.identity.instance_id,
         **label_json(made.snapshot),
         "uncertain": inherited.uncertain,
         "warnings": inherited.lines,
-        "next": [*commands, *(release_commands(outbox.level) if hold else ())],
+        "next": [*commands, *(() if drill else RELEASE_COMMANDS)],
     }
     columns: Columns = ["directory", "cluster=cluster_id", "node", "incarnation", "index", "term", MEMBERS]
     footer = [start_alone(directory)]
@@ -330,6 +325,6 @@ def restore(
         footer.append(_WITH_MACHINE)
     if drill:
         footer.append("The drill uses no resource or source until you name it:  fencepost cluster allow NAME...")
-    if hold:
-        footer += until_release(outbox.level)
+    else:
+        footer += until_release()
     session.render.show("SnapshotRestore", body, columns, footer=footer)

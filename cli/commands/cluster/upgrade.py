@@ -7,11 +7,9 @@ from collections.abc import Iterator
 import click
 
 from ....api.cluster import UpgradeCluster
-from ....api.method import R, Request, to_wire
-from ....api.status import GetStatus, Status
-from ....base.errors import NotFound
-from ....base.levels import CLUSTER_ENTRIES_LEVEL
-from ....raft.core.level import FIRST_VERSIONS, LevelTooLow, UpgradeRefused
+from ....api.method import to_wire
+from ....api.status import Status
+from ....raft.core.level import UpgradeRefused
 from ...app import Session, at_terminal, confirm, subcommand
 from .member import refusal_text, refused_members
 
@@ -25,7 +23,7 @@ from .member import refusal_text, refused_members
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation at a terminal.")
 def upgrade(session: Session, dry_run: bool, yes: bool) -> None:
     try:
-        body = ask_upgraded_leader(session, UpgradeCluster(dry_run=True))
+        body = session.ask(UpgradeCluster(dry_run=True))
     except UpgradeRefused as error:
         error.tried = (*error.tried, *map(refusal_text, refused_members(session)))
         raise
@@ -37,23 +35,9 @@ def upgrade(session: Session, dry_run: bool, yes: bool) -> None:
     else:
         if at_terminal() and not yes:
             confirm(f"Raise the feature level from {before} to {level}, which cannot be undone")
-        ask_upgraded_leader(session, UpgradeCluster())
+        session.ask(UpgradeCluster())
         line = f"raised the feature level from {before} to {level}"
     session.render.show_text("ClusterUpgrade", {**to_wire(body), "dry_run": dry_run}, [line])
-
-
-def ask_upgraded_leader(session: Session, request: Request[R], level: int = CLUSTER_ENTRIES_LEVEL) -> R:
-    """Send a request that came with the feature level ``level``. Raises LevelTooLow if the leader is older."""
-    try:
-        return session.ask(request)
-    except NotFound as error:
-        if not error.message.startswith("no method"):
-            raise
-        needed, leader = FIRST_VERSIONS[level], session.ask(GetStatus())
-        raise LevelTooLow(
-            f"the leader, {leader.node_id}, supports only level {leader.supported_level}",
-            next_step=f"once every member runs {needed} or later:  fencepost cluster upgrade",
-        ) from None
 
 
 def level_lines(status: Status) -> Iterator[str]:

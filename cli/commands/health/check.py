@@ -20,7 +20,6 @@ from ....outbox.status import HealthState
 from ...app import Session, subcommand
 from ...output import Column, token_text
 from ..cluster.member import (
-    NOT_IN_THIS_TERM,
     SILENT_S,
     is_lag_known,
     is_responsive,
@@ -115,7 +114,8 @@ def ready(session: Session) -> None:
 @click.option("--allow", multiple=True, type=click.Choice(["degraded", "paused"]), help="Let this state pass too.")
 @click.option("--strict", is_flag=True, help="Also fail while anything waits for a person, such as a dead letter.")
 def health(session: Session, names: Sequence[str], allow: Sequence[str], strict: bool) -> None:
-    readings = [each for each in health_notes.of_all(session.run(_assessed_status)) if not names or each.name in names]
+    readings = [each.redacted() for each in health_notes.of_all(session.run(_assessed_status))]
+    readings = [each for each in readings if not names or each.name in names]
     if unknown := sorted(set(names) - {each.name for each in readings}):
         raise NotFound(f"the leader has no resource or source {unknown[0]!r}", next_step="fencepost status")
     rows = []
@@ -143,7 +143,7 @@ async def _assessed_status(client: Client) -> Status:
 def _is_starting(status: Status) -> bool:
     unknown = any(each.state == "unknown" for each in health_notes.of_all(status))
     starting = any(each.cause == "starting" for each in status.findings or ())
-    return starting or (unknown and health_notes.measures_health(status))
+    return starting or unknown
 
 
 # -- lag and quorum ----------------------------------------------------------------------------------
@@ -181,7 +181,7 @@ def _last_contact(member: Member) -> str:
     if member.leader:
         return "leads"
     heard = last_heard(member)
-    return {"never": "never heard from", NOT_IN_THIS_TERM: "not heard in this term"}.get(heard, f"heard {heard}")
+    return "never heard from" if heard == "never" else f"heard {heard}"
 
 
 @subcommand(

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from ....api.findings import findings_of, halts_of
 from ....api.status import Status
 from ....base.holds import HELD
@@ -15,8 +17,6 @@ from ....raft.reports import Pause
 from ...output import Renderer
 
 _ERROR_LENGTH_MAX = 600
-_HEALTH_LEVEL = 3
-"""The highest feature level of 0.3.0, the first release that measures health."""
 _WITH_STEPS = ("disagreement", "lost-effects", "held")
 """The causes whose remedies have several steps. Each step gets a line, so that its command can be copied."""
 _ECHOES = (HALTED, HELD)
@@ -67,6 +67,11 @@ class Reading(NamedTuple):
             return "warning"
         return f"{self.state} (stale)" if self.health and self.health.stale else str(self.state)
 
+    def redacted(self) -> Reading:
+        """With the finding's message in place of the last error's text, for output that ends up in logs and alerts."""
+        message = self.cause.message if self.cause and not self.pause else ""
+        return self._replace(health=self.health and replace(self.health, last_error=message))
+
     def summary(self, render: Renderer) -> str:
         """Describe the health state, when it began, and its reason."""
         if pause := self.pause:
@@ -108,17 +113,10 @@ def _printable(text: str) -> str:
     return UNPRINTABLE.sub(" ", text[:_ERROR_LENGTH_MAX])
 
 
-def measures_health(status: Status) -> bool:
-    """Whether the node's release measures health when it leads."""
-    return status.supported_level >= _HEALTH_LEVEL
-
-
 def _why_unknown(status: Status) -> str:
     if status.role != "leader":
         return f"{status.node_id} has answered, but does not lead"
-    if measures_health(status):
-        return f"the leader {status.node_id} has not begun to work on it yet"
-    return f"the leader {status.node_id} has version {status.version}, and only 0.3.0 or later reports it"
+    return f"the leader {status.node_id} has not begun to work on it yet"
 
 
 def of_all(status: Status) -> list[Reading]:

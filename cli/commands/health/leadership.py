@@ -5,9 +5,10 @@ from __future__ import annotations
 from msgspec import Struct
 
 from ....api.findings import of_one_history
-from ....api.status import Check, Status, resource_check
+from ....api.status import Check
 from ....base.errors import Busy, FencepostError, NoEndpoint, NoLeader, TlsFailed
 from ....outbox.status import Finding
+from ....transport.wire.founders import waits_for
 from .cluster_view import ClusterView, NodeView
 
 
@@ -41,7 +42,7 @@ class LeaderView(Struct):
         The check named ``leader`` is replaced: it passes only if the nodes' statuses confirm this leader.
         """
         own = next((each for each in view.statuses if each.node_id == self.node), None)
-        checks = {} if own is None else own.readiness or _checks_of_old_node(own)
+        checks = {} if own is None else own.readiness
         return {
             **checks,
             "leader": Check(self.confirmed, "; ".join(filter(None, (str(self), self.out_of_reach(view))))),
@@ -71,16 +72,6 @@ class LeaderView(Struct):
         else:
             why = "but by no majority of the outgoing voters" if has_majority else "which is not a majority"
         return f"leader {self.node} in term {self.term}, UNCONFIRMED: {named}, {why}"
-
-
-def _checks_of_old_node(status: Status) -> dict[str, Check]:
-    """Derive the readiness checks from the status, for a node older than 0.3.0, which does not send them."""
-    return {
-        f"resource.{name}": resource_check(
-            each.activation, each.last_error, required=each.required, leads=not each.reloading
-        )
-        for name, each in status.resources.items()
-    }
 
 
 def leader_of(view: ClusterView) -> LeaderView | None:
@@ -142,9 +133,31 @@ def require_leader(view: ClusterView) -> LeaderView:
 
 
 def absent_voters(view: ClusterView) -> list[str]:
-    """The voters that do not run, or are frozen, among those that lack a majority."""
+    """The voters that do not run, or are frozen, among those that lack a majority or that a founding waits for."""
     up = {each.node for each in view.nodes if each.member and (each.is_up or _refusal(each))}
-    return sorted(set().union(*_without_majority(view)) - up - on_loopback(view).keys())
+    return sorted(_awaited(view).union(*_without_majority(view)) - up - on_loopback(view).keys())
+
+
+def _awaited(view: ClusterView) -> set[str]:
+    """The voters that a new cluster's first election waits for. Empty if any node shows that the cluster is not new."""
+    if any(each.term or each.last_index or each.history.excluded for each in view.statuses):
+        return set()
+    return {voter for each in view.statuses for voter in each.history.awaited}
+
+
+def _way_to_a_founding(view: ClusterView, awaited: set[str]) -> str:
+    absent = absent_voters(view)
+    steps = [waits_for(absent or sorted(awaited))]
+    if any(each.history.conflicts for each in view.statuses):
+        steps.append("the voters refuse each other:  fencepost explain BOOTSTRAP_MISMATCH")
+    elif way := _way_off_loopback(view):
+        steps.append(way)
+    elif absent:
+        steps.append("if this cluster has run before, the nodes that answer lack their data, so mount their volumes")
+        steps.append(f"start those that are down: {', '.join(absent)}")
+    else:
+        steps.append("all are up, so check [peers] and the network between them")
+    return "; ".join(steps)
 
 
 def on_loopback(view: ClusterView) -> dict[str, Finding]:
@@ -188,7 +201,9 @@ def hangs(node: NodeView | None) -> bool:
 
 
 def way_to_a_majority(view: ClusterView) -> str:
-    """Advice that fits what keeps each voter from voting. Empty if a majority is up, or if no node has answered."""
+    """Advice that fits what keeps each voter from voting. Empty if enough are up, or if no node has answered."""
+    if awaited := _awaited(view):
+        return _way_to_a_founding(view, awaited)
     if not (short := _without_majority(view)):
         return ""
     if way := _way_off_loopback(view):
@@ -199,7 +214,7 @@ def way_to_a_majority(view: ClusterView) -> str:
         return (
             f"excluded voters ({excluded}) leave no majority{also}; restart them on the data directories that they "
             "had; if those are gone, stop all nodes, and run on each that has kept its data:  "
-            "fencepost cluster recover --unsafe --data-dir DIR --hold --dry-run"
+            "fencepost cluster recover --unsafe --data-dir DIR --dry-run"
         )
     hanging = [node for node in absent if hangs(view.of_member(node))]
     steps = [f"a majority needs {len(short[0]) // 2 + 1} of the {len(short[0])} voters"]
@@ -216,7 +231,7 @@ def _way_to_an_election(view: ClusterView) -> str:
     if not view.members:
         return (
             "the nodes that answer are not members; start the voters, or name them with --endpoints; if these were the "
-            "voters, their data directories are empty: mount their volumes, or else restore a backup with --hold"
+            "voters, their data directories are empty: mount their volumes, or else restore a backup"
         )
     able = {each.node_id for each in view.statuses} - _excluded(view)
     if any(able & each.history.conflicts.keys() for each in view.statuses if each.node_id in able):

@@ -159,7 +159,7 @@ def _footer(view: ClusterView, render: Renderer) -> Iterator[str]:
         yield f"last election: {last.node} in term {last.token.term}: {notes.stages_text(last)}"
     # A cluster without commands may not have its retention in the log yet, which would then look unlimited.
     if (outbox := _outbox(nodes)) and (outbox.operations or outbox.retention_ns or outbox.retention_count):
-        retention = retention_text(outbox.retention_ns, outbox.retention_count)
+        retention = retention_text(outbox.retention_ns, outbox.retention_count, outbox.reuse_after_ns)
         yield f"commands: {outbox.operations:,} remembered, {outbox.forgotten:,} forgotten; retention {retention}"
     yield from level_lines(newest) if leader else ()
     yield from notes.machine_lines(nodes)

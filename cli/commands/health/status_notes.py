@@ -39,6 +39,8 @@ def _text_of(finding: Finding) -> str:
 def node_notes(status: Status, findings: Sequence[Finding]) -> Iterator[str]:
     if status.history.excluded:
         yield "excluded: it does not vote or lead"
+    if status.history.awaited:
+        yield f"first election waits for {', '.join(status.history.awaited)}"
     if status.stalled:
         yield f"stalled: {status.stalled}"
     if halts := tuple(each.message for each in halts_of(status)):
@@ -82,7 +84,7 @@ def size_text(size: int | None) -> str | None:
 
 
 def machine_of(nodes: Sequence[Status]) -> MachineVersion | None:
-    """The leader may be of an earlier release, or lack the machine."""
+    """The leader may lack the machine."""
     knowing = [each for each in nodes if each.machine]
     return best_informed(knowing).machine if knowing else None
 

@@ -115,8 +115,7 @@ async def find_commands(
     """The matching commands, and the index to continue after if ``limit`` ended the search."""
     wanted = tuple(map(CommandState, states))
     given = {key: value for key, value in fields.items() if value is not None}
-    # Send a single state as "state", because older nodes do not know the "states" parameter.
-    query = ListCommands(state=wanted[0], **given) if len(wanted) == 1 else ListCommands(states=wanted, **given)
+    query = ListCommands(states=wanted, **given)
     found = [row async for row in Listing(client, query, limit)]
     return found, query.after_index or None  # Listing has moved query.after_index to where the next page starts.
 

@@ -32,7 +32,7 @@ _STATES = {
     "cancel": ("committed", "dispatched", "retry-wait"),
     "retry": ("committed", "retry-wait"),
     "redrive": ("dead", "failed"),
-    "resolve": ("in-doubt", "dead", "retry-wait"),
+    "resolve": ("in-doubt", "dead", "retry-wait", "failed", "cancelled"),
     "discard": ("dead", "failed"),
 }
 """The values that ``--state`` accepts, for each subcommand."""
@@ -99,11 +99,11 @@ def retry(session: Session, note: str, **selection: Any) -> None:
         "fencepost command redrive order-1001",
         "fencepost command redrive --state failed --error 'HTTP 404' --since 1h --dry-run",
     ),
-    help="Retry a dead letter under the same id. It keeps its history and moves to the end of its lane. Dead letters "
-    "of one lane keep the order in which they were submitted; if one is refused, those after it are skipped. If the "
-    "resource reports that a command was applied, it succeeds and the answer is 'resolved'. A failed command can be "
-    "redriven too, but filters select those only with --state failed. A command whose cancellation was requested "
-    "is redriven only by its ID." + _SELECTION_HELP,
+    help="Retry a dead letter under the same id. It keeps its history, and runs before the commands that it has "
+    "blocked. If its lane has gone on, it goes to the end. Dead letters of one lane keep the order in which they were "
+    "submitted; if one is refused, those after it are skipped. If the resource reports that a command was applied, it "
+    "succeeds and the answer is 'resolved'. A failed command can be redriven too, but filters select those only with "
+    "--state failed. A command whose cancellation was requested is redriven only by its ID." + _SELECTION_HELP,
 )
 @_selection
 @_note
@@ -121,6 +121,8 @@ def redrive(session: Session, note: str, not_applied: bool, **selection: Any) ->
     help="Record the outcome of a command in doubt, after you have checked the resource. Nothing is executed. done: "
     "it succeeded. failed: it was not applied, and becomes a dead letter. A dead letter that was applied after all "
     "can be resolved as done. A command that is being retried after an unknown outcome can be resolved too. "
+    "After a restore, resolving a failed, dead or cancelled command as failed confirms that neither it nor a "
+    "replacement took effect in the lost time, which submit --replace needs. "
     "If the follow-up fails on the result that you gave, resolve the command again with another. "
     "Filters select commands in doubt unless --state is given." + _SELECTION_HELP,
 )
@@ -133,9 +135,10 @@ def resolve(session: Session, outcome: str, note: str, result: str, **selection:
         text = values.encode(values.parse(result, unique_keys=True)).decode() if result else ""
     except values.InvalidValue as error:
         raise CommandInvalid(f"--result: {error}; nothing was committed") from error
-    if outcome == "failed" and selection["state"] == "dead":
-        raise UsageProblem("a dead letter already counts as not applied; nothing was sent")
-    states = ("in-doubt", "dead") if outcome == "done" and selection["operation_id"] else ("in-doubt",)
+    if outcome == "done" and selection["state"] in ("failed", "cancelled"):
+        raise UsageProblem(f"a {selection['state']} command cannot be resolved as done; nothing was sent")
+    ended = ("dead",) if outcome == "done" else ("dead", "failed", "cancelled")
+    states = ("in-doubt", *(ended if selection["operation_id"] else ()))
     _run(session, "resolve", ResolveMany([], note, finding=outcome, result=text), states, **selection)
 
 
@@ -207,7 +210,7 @@ def _run(
         rows = [found := session.ask(GetCommand(operation_id))]
         retried = verb == "resolve" and found.may_have_been_applied and found.state in _STATES["cancel"]
         allowed = found.state in states or retried or (verb == "resolve" and _has_open_result(found))
-        if found.state == "failed":
+        if found.state == "failed" and verb != "resolve":
             allowed = found.discardable if verb == "discard" else allowed and found.redrivable
         if not allowed:
             redrive = values.suggested("command redrive", operation_id) if verb == "retry" and found.redrivable else ""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 from msgspec.structs import replace
@@ -14,13 +14,10 @@ from ....api.many import IDS_MAX, RANGES_MAX, BeginCancelling, CancelMany, ManyR
 from ....api.method import to_wire
 from ....api.status import Status
 from ....base.errors import FencepostError, NotFound, Outcome, WrongState, all_errors
-from ....base.levels import MANY_LEVEL
 from ....client.api import Client
 
 CANCELS_AT_ONCE = 2
 """How many cancel requests run in parallel. After ``command.begin_cancel``, their order no longer matters."""
-CONCURRENT_LANES = 16
-"""Below feature level 8 each command needs a request of its own, and each lane needs them in order."""
 _SKIPPED = {"did": "skipped", "definite": True, "error": None}
 _UNKNOWN = {"did": "unknown", "definite": False, "state": None}
 _REQUESTED = {"did": "requested", "definite": False, "state": None}
@@ -44,39 +41,26 @@ class RequestBatch:
         self._request = request
         self._rows = rows
         self._incarnation = status.incarnation
-        self._is_joint = status.feature_level >= MANY_LEVEL
         self._refused_lanes: set[tuple[str, str | None]] = set()
         self._stopped = False
 
     async def run(self, client: Client) -> None:
         rows, is_cancel = self._rows, isinstance(self._request, CancelMany)
-        if not self._is_joint:
-            lanes: dict[object, deque[CommandSummary]] = {}
-            for row in _last_first(rows) if is_cancel else rows:
-                lanes.setdefault((row.resource, row.lane) if row.lane else row.id, deque()).append(row)
-            await self._send_queues(client, lanes.values(), CONCURRENT_LANES)
-        elif is_cancel:
+        if is_cancel:
             await self._begin_cancel(client)
             # Cancel the scheduled commands last. While such a command waits, it proves that the later commands of its
             # lane have not been executed.
             for is_scheduled in (False, True):
                 left = deque(row for row in rows if bool(row.not_before_ns) is is_scheduled)
-                await self._send_queues(client, [left] * CANCELS_AT_ONCE, CANCELS_AT_ONCE)
+                await asyncio.gather(*(self._send_all(client, left) for _ in range(CANCELS_AT_ONCE)))
             self.cluster_goes_on &= self._stopped
         else:
             await self._send_all(client, deque(rows))
 
-    async def _send_queues(self, client: Client, queues: Iterable[deque[CommandSummary]], at_once: int) -> None:
-        async def work(shared: Iterator[deque[CommandSummary]]) -> None:
-            for queue in shared:
-                await self._send_all(client, queue)
-
-        await asyncio.gather(*map(work, [iter(queues)] * at_once))
-
     async def _send_all(self, client: Client, left: deque[CommandSummary]) -> None:
         size = IDS_MAX
         while left and not self._stopped:
-            page = [left.popleft() for _ in range(min(size if self._is_joint else 1, len(left)))]
+            page = [left.popleft() for _ in range(min(size, len(left)))]
             # The later commands of a lane must not overtake one whose redrive was refused.
             page = [row for row in page if (row.resource, row.lane) not in self._refused_lanes]
             if page:
@@ -112,14 +96,11 @@ class RequestBatch:
             self._update(page, _UNKNOWN)
         errors: dict[str, FencepostError] = {}
         try:
-            if self._is_joint:
-                reply = await client.ask(replace(self._request, ids=list(rows)))
-                decisions = reply.decisions
-                for each in reply.errors:
-                    kind = all_errors().get(each.code, FencepostError)
-                    errors[each.id] = kind(each.message, next_step=each.next, outcome=Outcome(each.outcome))
-            else:
-                decisions = [await client.ask(self._request.single(page[0].id))]
+            reply = await client.ask(replace(self._request, ids=list(rows)))
+            decisions = reply.decisions
+            for each in reply.errors:
+                kind = all_errors().get(each.code, FencepostError)
+                errors[each.id] = kind(each.message, next_step=each.next, outcome=Outcome(each.outcome))
         except FencepostError as error:
             decisions, errors = [], dict.fromkeys(rows, error)
         for decision in to_wire(decisions):

@@ -104,11 +104,16 @@ def _show_pause(session: Session, reply: Paused) -> None:
 )
 @click.argument("name", shell_complete=resource_names)
 @click.option("--wait", is_flag=True, help="Wait for the claim. Exit code 8 if it has not succeeded within --timeout.")
-async def claim(session: Session, name: str, wait: bool) -> None:
+@click.option(
+    "--new",
+    is_flag=True,
+    help="If its SQLite file, directory or S3 object is gone, go on with an empty one, without the earlier effects.",
+)
+async def claim(session: Session, name: str, wait: bool, new: bool) -> None:
     deadline = session.deadline(CLAIM_TIMEOUT_S)
     until = deadline if wait else min(deadline, time.monotonic() + _REFUSAL_WAIT_S)
     async with session.client(timeout_s=CLAIM_TIMEOUT_S) as client:
-        claimed = await client.ask(ClaimResource(name))  # The leader replies as soon as it has begun the claim.
+        claimed = await client.ask(ClaimResource(name, new))  # The leader replies as soon as it has begun the claim.
         try:
             found = await _status_once_claimed(client, name, until)
         except FencepostError:

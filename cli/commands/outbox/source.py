@@ -31,7 +31,6 @@ from ...app import PATH, Session, subcommand
     help="A node's TOML file, or the shared definitions.",
 )
 @click.option("--sql", is_flag=True, help="Print the SQL for a migration instead of connecting.")
-@click.option("--upgrade", is_flag=True, help="With --sql: print the SQL for a table created before 0.3.0.")
 @click.option(
     "--upgrade-from",
     type=click.Choice(["0.2", "0.3", "0.4", "0.5", "0.6"]),
@@ -44,9 +43,7 @@ from ...app import PATH, Session, subcommand
     metavar="SCHEMA",
     help="Create it in this PostgreSQL schema, even if a later schema of the search_path has one.",
 )
-async def init(
-    session: Session, name: str, path: Path, sql: bool, upgrade: bool, upgrade_from: str | None, in_schema: str
-) -> None:
+async def init(session: Session, name: str, path: Path, sql: bool, upgrade_from: str | None, in_schema: str) -> None:
     if sql and in_schema:
         raise click.UsageError("--sql takes no --schema: a migration uses the first schema of its own search_path")
     sources = load(path, or_shared=True).sources
@@ -56,7 +53,7 @@ async def init(
             next_step=f"add [sources.{name}] with kind, and url_env or path",
         )
     source = sources[name].resolved(os.environ)
-    schema = source.migration() if upgrade and sql else source.schema()
+    schema = source.schema()
     if upgrade_from and sql:
         schema = "".join(source.migration(to) for to in ("0.3", "0.5", "0.6", "0.7") if to > upgrade_from)
     result, lines = {"source": name, "executed": not sql, "sql": schema}, schema.splitlines()
@@ -65,7 +62,7 @@ async def init(
         result["table"] = location.table
         lines = [f"source {name}: the table {location.table} is ready"]
         if location.migrated:
-            lines.append("Added the columns not_before, deadline and metadata. Nodes before 0.3.0 ignore them.")
+            lines.append("Added the columns not_before, deadline and metadata.")
         if not location.complete:
             lines.append(
                 "This role may not migrate the tables. Let their owner execute the output of --sql --upgrade-from 0.4"

@@ -63,8 +63,8 @@ def definitions(
 ) -> None:
     from ....application.shared_file import differences, tables_of, toml_lines
     from ....application.web_servers import loading_for_a_tool
+    from ....application.worker.app import VARIABLE
     from ....application.worker.serving import load_outbox
-    from ....server.process.accepted_secrets import VARIABLE
 
     if out and check:
         raise UsageProblem("give either --out or --check")

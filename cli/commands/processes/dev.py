@@ -74,7 +74,7 @@ def dev(session: Session, path: Path | None, data_dir: Path | None, address: str
     try:
         client_address(parse_address(address), HTTP_PORT_OFFSET)
         if not is_loopback(address):
-            raise ValueError("this node has no authentication, so it listens only on loopback")
+            raise ValueError("this node has no TLS, so it listens only on loopback")
     except ValueError as error:
         raise UsageProblem(f"--address: {error}") from error
     kept = data_dir is not None

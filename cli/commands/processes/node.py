@@ -15,8 +15,9 @@ from ....server.config.definitions import check_definitions
 from ....server.config.file import NO_NODE, invalid, load
 from ....server.config.listening import Listening
 from ....server.config.settings import NodeConfiguration, definitions_digest
-from ....server.config.tls import load_tls, tls_status
+from ....server.config.tls import load_tls
 from ....server.process.telemetry import exporting_spans
+from ....sources.shortfall import table_warnings
 from ....storage.directory.formatting import IDENTITY
 from ....storage.directory.identity import create_directory
 from ....storage.reader import load_identity
@@ -106,8 +107,8 @@ def serve(session: Session, configuration: NodeConfiguration, run_node: Callable
 @subcommand(
     examples=("fencepost node check-config n1.toml", "fencepost node check-config n1.toml -o json"),
     help="Check a node's configuration file without starting anything: every problem with its line, and whether "
-    "the SQL of each effect is valid, handlers can be imported, and the data directory is this node's. FILE may also "
-    "be the definitions that nodes share.",
+    "the SQL of each effect is valid, handlers can be imported, and the data directory is this node's. It also reads "
+    "the sources' databases, and warns of a missing table or grant. FILE may also be the definitions that nodes share.",
 )
 @click.argument("file", metavar="[FILE]", type=PATH, required=False)
 @click.option(
@@ -128,7 +129,9 @@ def check_config(
     problems += run_async(lambda: _check_directory(configuration))
     if problems:
         raise invalid(path, problems)
-    warnings += tls_status(configuration, load_tls(configuration, revoked=lambda certificate: False)).warnings
+    warnings += run_async(lambda: table_warnings(configuration.sources.values()))
+    if tls := load_tls(configuration, revoked=lambda certificate: False):
+        warnings += tls.status().warnings
     listening = Listening(configuration, lambda: configuration.peers, None)
     run_async(listening.rehearse)
     warnings += listening.problems().values()

@@ -28,15 +28,15 @@ from ...app import PATH, Session, start_wait, subcommand
 @click.option("--check", is_flag=True, help="Validate the file and exit.")
 @start_wait
 async def proxy(session: Session, path: Path, check: bool, start_wait_s: float | None) -> int:
+    from ....server.process.starting import Patience
+    from ....server.proxy.serving import rehearse, run_proxy
     from ....server.proxy.settings import load_proxy
 
     settings = load_proxy(path, os.environ, with_secret=check)
     if check:
+        await rehearse(settings)
         session.render.line(f"{path}: ok")
         return 0
-    from ....server.process.starting import Patience
-    from ....server.proxy.serving import run_proxy
-
     session.log_to_stderr(settings.log_level, server=True)
     patience = Patience(start_wait_s)
     settings = await patience.retry(lambda: load_proxy(path, os.environ), secrets_of=settings)

@@ -11,10 +11,10 @@ from ...app import Session, run_async, start_wait, subcommand
 
 @subcommand(
     examples=("fencepost worker shop.effects:outbox", "fencepost worker shop.effects:outbox --listen 127.0.0.1:7301"),
-    help="Serve the handlers of an Outbox, which a cluster calls through resources of kind service. An address "
-    "beyond loopback needs a secret in FENCEPOST_WORKER_SECRET, or in the file that FENCEPOST_WORKER_SECRET_FILE "
-    "names. Django is set up first if DJANGO_SETTINGS_MODULE is set. On SIGINT or SIGTERM, it finishes the running "
-    "calls and exits.",
+    help="Serve the handlers of an Outbox, which a cluster calls through resources of kind service. To serve "
+    "other users or machines, it needs a secret in FENCEPOST_WORKER_SECRET, or in the file that "
+    "FENCEPOST_WORKER_SECRET_FILE names, or --insecure. Django is set up first if DJANGO_SETTINGS_MODULE is set. On "
+    "SIGINT or SIGTERM, it finishes the running calls and exits.",
 )
 @click.argument("target", metavar="MODULE:OUTBOX")
 @click.option(
@@ -34,4 +34,6 @@ def worker(session: Session, target: str, listen: str, uvloop: bool, start_wait_
     # Load the user's module before the event loop starts, because Django refuses queries on a running loop.
     outbox = load_outbox(target)
     with exporting_spans():
-        return run_async(lambda: run_worker(outbox, listen, start_wait_s), on_uvloop=uvloop)
+        return run_async(
+            lambda: run_worker(outbox, listen, start_wait_s, insecure=session.says_insecure), on_uvloop=uvloop
+        )

@@ -10,8 +10,9 @@ import click
 
 from ....api.records import APPEND_BYTES_MAX
 from ....base.errors import CommandInvalid, FencepostError, Outcome
+from ....base.names import check_name
 from ....base.operation_ids import new_operation_id
-from ....outbox.state.codec import OPERATION_ID_BYTES_MAX, check_name
+from ....outbox.state.codec import OPERATION_ID_BYTES_MAX
 from ...app import Session, UsageProblem, run_async, subcommand, typed_again
 from ...input_files import open_source, read_payload, text_chunks
 from .formats import format_option, to_record, with_format_hint

@@ -2,22 +2,20 @@
 
 import json
 from dataclasses import asdict, dataclass
-from datetime import timedelta
 from urllib.error import HTTPError
 from urllib.request import Request, urlopen
 
 from django.db import connection
 
-from fencepost import EffectContext, Ending, Outbox, Permanent, Retry
+from fencepost import EffectContext, Ending, Outbox, Permanent
 
 from .models import Order
 
 PROVIDER = "http://127.0.0.1:7402"
 
 outbox = Outbox()
-outbox.source("shop", url_env="DATABASE_URL", keep_rows=timedelta(days=7))
-# The default of ten attempts can be used up during one bad release. These last for about eight hours.
-outbox.database("db", connect=lambda: connection, retry=Retry(max_attempts=2000))
+outbox.source("shop", url_env="DATABASE_URL")
+outbox.database("db", connect=lambda: connection)
 outbox.handlers("payments", guarantee="keyed")
 
 

@@ -72,8 +72,9 @@ class TrueAnswers(Property):
             denial = self._denials.get(attempt.operation_id)
             if denial is None or call.resource in self._rolled_back:
                 continue
-            # A redriven command is sent with the log index of the redrive.
-            redriven = call.token.incarnation == self.ledger.incarnation and attempt.index > denial.asked_at
+            # A redriven command is sent with the log index of the redrive, unless it has kept its place.
+            since = max(attempt.index, self.ledger.put_back_at.get(attempt.operation_id, 0))
+            redriven = call.token.incarnation == self.ledger.incarnation and since > denial.asked_at
             if denial.final or not redriven or attempt.operation_id not in self.ledger.redriven:
                 raise self.broken(f"{denial.told}, and then it took effect in {text(call)}")
 

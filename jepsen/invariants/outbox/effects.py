@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from operator import attrgetter
 
 from ....outbox.dispatch.policy import OnDead
 from ....outbox.resource import AttemptStatus, Guarantee
@@ -140,13 +141,6 @@ an operator resolves it.
 """
 
 
-def _in_its_lane(operation: CommandRecord) -> tuple[bool, int]:
-    """Sort key for the commands of a lane: dead letters first, then by position. A dead letter can block its lane from
-    any position.
-    """
-    return operation.state is not CommandState.DEAD, operation.lane_position
-
-
 class OutcomeRecorded(Property):
     """By the end of the run, every command has taken effect once, or has a recorded outcome that its resource's
     guarantee allows.
@@ -173,7 +167,7 @@ class OutcomeRecorded(Property):
     def finished(self) -> None:
         resources = self.ledger.world.resources
         blocked_lanes: dict[tuple[str, str], None] = {}
-        operations = sorted(self.ledger.reference.at_end().machine.commands.values(), key=_in_its_lane)
+        operations = sorted(self.ledger.reference.at_end().machine.commands.values(), key=attrgetter("lane_position"))
         for operation in operations:
             resource, lane = resources.get(operation.resource), (operation.resource, operation.lane)
             if resource is None or operation.effect not in resource.inner.effects:

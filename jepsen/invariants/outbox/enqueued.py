@@ -12,6 +12,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from ....base.levels import LATE_CANCEL_LEVEL
 from ....base.units import MILLISECOND
 from ....outbox.state.codec import PLACE, Enqueued
 from ....outbox.state.command_state import CommandState
@@ -72,6 +73,9 @@ class ExactCommands(_Replaying):
         self._queues: dict[tuple[int, int], list[Enqueued]] = {}
         """The checked queue, by incarnation and log index."""
         self._default_ids: dict[str, tuple[Enqueued, Change]] = {}
+        self._placed: dict[str, tuple[int, int]] = {}
+        """The incarnation and log index at which each id first became a command."""
+        self._first = ledger
 
     def _begin(self, replay: Replay) -> None:
         self._owed = [
@@ -92,11 +96,24 @@ class ExactCommands(_Replaying):
             made = machine.by_index.get(entry.index)
             if _queue(machine) != waiting:
                 del self._owed[0]
-                if not _is_carried_out(waiting[0], known, made):
+                name, here = waiting[0].id, (self.ledger.incarnation, entry.index)
+                is_old = made and self._placed.setdefault(name, here) < here and machine.forgotten_ids.get(name)
+                state = self._first_state(made)
+                if not _is_carried_out(waiting[0], known, made, state, machine.level, is_forgotten=bool(is_old)):
                     raise self.broken(f"entry {entry.index} makes {made} of {waiting[0]}; its id belonged to {known}")
             elif made:
                 raise self.broken(f"entry {entry.index} makes {made}, and takes nothing from the queue")
         self._check_queue(replay)
+
+    def _first_state(self, made: CommandRecord | None) -> CommandState:
+        """A new command may begin ended only if the lost log had that ending, or another command under its id."""
+        if made is None or made.state not in TERMINAL or self.ledger is self._first:
+            return CommandState.COMMITTED
+        if (lost := self._first.reference.at_end().machine.commands.get(made.operation_id)) is None:
+            return CommandState.COMMITTED
+        if _content(lost) != _content(made):
+            return CommandState.DEAD
+        return made.state if any(row.state == made.state for row in lost.rows) else CommandState.COMMITTED
 
     def _check_queue(self, replay: Replay) -> None:
         queue, at = _queue(replay.machine), replay.applier.last_applied
@@ -231,14 +248,25 @@ def _content(command: Enqueued | CommandRecord) -> tuple[str, str, str, bytes]:
     return command.resource, command.effect, command.lane, command.payload
 
 
-def _is_carried_out(taken: Enqueued, known: CommandRecord | None, made: CommandRecord | None) -> bool:
-    """``known`` is the command that already had the id, and ``made`` is the new one."""
+def _is_carried_out(
+    taken: Enqueued,
+    known: CommandRecord | None,
+    made: CommandRecord | None,
+    state: CommandState,
+    level: int,
+    *,
+    is_forgotten: bool,
+) -> bool:
+    """``known`` is the command that already had the id, and ``made`` is the new one, which has to be in ``state``."""
     if taken.cancels:
         return made is None and (known is None or known.state in TERMINAL or known.cancel_ns > 0)
-    if known and _content(known) == _content(taken):
+    is_late = (
+        known and known.cancel_ns and level >= LATE_CANCEL_LEVEL and not taken.id.startswith(("ending-", "timer-"))
+    )
+    if known and _content(known) == _content(taken) and not is_late:
         return made is None
     if made is None or (_content(made), made.not_before_ns) != (_content(taken), taken.not_before_ns):
         return False
-    if known:
+    if known or is_forgotten:
         return made.state is CommandState.DEAD and made.operation_id != taken.id
-    return (made.operation_id, made.state, made.lane_position) == (taken.id, CommandState.COMMITTED, made.index)
+    return (made.operation_id, made.state, made.lane_position) == (taken.id, state, made.index)

@@ -9,7 +9,6 @@ from __future__ import annotations
 import json
 from collections.abc import Sequence
 
-from ....base.levels import LINKED_FOLLOW_UPS_LEVEL, STABLE_IDS_LEVEL
 from ....outbox.state.bookkeeping import HISTORY_ROWS_MAX
 from ....outbox.state.codec import ABANDON, ENQUEUE, PLACE, Abandon, decode
 from ....outbox.state.command_state import CommandState
@@ -39,12 +38,12 @@ class OneFollowUp(Property):
         self._ids: dict[str, tuple[Entry, FollowUp]] = {}
         """Each follow-up and the entry that created it, by id. It includes follow-ups that were lost in a restore."""
         self._first_ids: dict[tuple[str, bytes, str, int], str] = {}
-        """From feature level 8: the follow-up id for the first time that a command ended in a state. The key is
+        """The follow-up id for the first time that a command ended in a state. The key is
         (operation id, digest, state, round)."""
         self._lanes: dict[int, str] = {}
         """The lane of each command's latest follow-up, by the command's index."""
         self._endings: dict[str, tuple[int, CommandRecord]] = {}
-        """The index and the command of each ending in this incarnation, by its follow-up's id. From feature level 4."""
+        """The index and the command of each ending in this incarnation, by its follow-up's id."""
         self._delivered: dict[int | tuple[str, str], int] = {}
         """The index of the newest ending that took effect, by its command's index, and by its resource and lane."""
 
@@ -86,8 +85,9 @@ class OneFollowUp(Property):
         states = {operation: operation.state for table in tables for operation in table.values()}
         waiting = _waiting(replay)
         replay.applier.apply([entry])
-        if is_outbox(entry, PLACE) and (placed := machine.by_index.get(entry.index)):
-            states[placed] = CommandState.COMMITTED  # It ends at once if its id belongs to another command.
+        if (is_outbox(entry, PLACE) or is_outbox(entry, ENQUEUE)) and (placed := machine.by_index.get(entry.index)):
+            # It ends at once if its id belongs to another command, or if it had ended before a restore.
+            states[placed] = CommandState.COMMITTED
         if is_outbox(entry, ABANDON) and isinstance(abandon := decode(entry.data), Abandon):
             waiting = [each for each in waiting if each.id not in abandon.ids]
         if waiting and entry.kind == EntryKind.OUTBOX and entry.data[1] == ENQUEUE:
@@ -110,13 +110,12 @@ class OneFollowUp(Property):
                 raise self.broken(f"entry {entry.index} makes {operation.operation_id!r} {operation.state}, with {own}")
             created.remove(own[0])
             self._check_names(entry, operation, own[0])
-            if machine.level >= STABLE_IDS_LEVEL and on_end.resource != MACHINE:
+            if on_end.resource != MACHINE:
                 self._check_stable(operation, machine.rounds.of(operation.index), own[0])
             self.ledger.world.reports.add(own[0], self.ledger.incarnation)
             if self.ledger.world.reports.repeats(own[0].id):
                 self.ledger.unknowable.add(own[0].id)
-            if machine.level >= LINKED_FOLLOW_UPS_LEVEL:
-                self._endings[own[0].id] = entry.index, operation
+            self._endings[own[0].id] = entry.index, operation
         if created:
             raise self.broken(f"entry {entry.index} creates follow-ups without an ending: {created}")
 

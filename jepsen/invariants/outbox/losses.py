@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
-from ....base.levels import RECEIPTS_LEVEL
 from ....outbox.resource import Guarantee
 from ....outbox.state.codec import LOSSES
 from ....outbox.state.command_state import CommandState
@@ -32,7 +31,7 @@ def row_of(machine: OutboxMachine, operation_id: str) -> str:
 
 def missing_effects(world: World, machine: OutboxMachine) -> Iterator[str]:
     """The commands that a fenced resource has executed for this incarnation, and whose effects it no longer has."""
-    for resource in world.resources.values() if machine.level >= RECEIPTS_LEVEL else ():
+    for resource in world.resources.values():
         for name in sorted(resource.lost_effects) if resource.spec.guarantee is Guarantee.FENCED else ():
             command = machine.commands.get(name)
             if command is None or command.state is not CommandState.SUCCEEDED or is_resolved_by_operator(command):
@@ -59,7 +58,7 @@ class TrueLosses(Property):
             return name in lost or not lost.isdisjoint(world.reports.predecessors(name))
         assert world.database is not None
         if loss.lost is Lost.CANCELLATION:
-            return name in world.database.lost_cancellations or name in world.database.undated_cancellations
+            return name in world.database.lost_cancellations
         return row_of(machine, name) in world.database.lost_rows
 
     def finished(self) -> None:

@@ -19,7 +19,8 @@ from .calls import effects_of, text
 class SubmissionOrder(Property):
     """The commands that one client or one table submitted to a lane take effect in that order.
 
-    A redrive or a redo gives a command a new place, and so does submitting it again after a restore has lost it.
+    A redo gives a command a new place. So does a redrive that is not in place, and a new submission after a restore has
+    lost the command.
     """
 
     name = "submission order"
@@ -34,7 +35,7 @@ class SubmissionOrder(Property):
         ledger, submitted = self.ledger, self.ledger.world.submitted
         for attempt in effects_of(call) if call.token.incarnation == ledger.incarnation else ():
             name, lane = attempt.operation_id, (call.resource, attempt.lane)
-            moved = name in ledger.redriven or name in ledger.redone or name in ledger.unknowable
+            moved = name in ledger.moved or name in ledger.redone or name in ledger.unknowable
             if attempt.lane and name in submitted and not moved:
                 latest, order = self._latest.get(lane, name), list(submitted)
                 if order.index(name) < order.index(latest):
@@ -81,8 +82,9 @@ class CancelHolds(Property):
     def called(self, call: ResourceCall, resource: OutsideResource) -> None:
         for attempt in call.attempts:
             index, token, last = self._requests.get(attempt.operation_id, (0, call.token, 0))
-            # A redriven command is sent with the index of its redrive.
-            if attempt.index < index and call.token >= token and attempt.number > last:
+            # A redriven command is sent with the index of its redrive, unless it has kept its place.
+            since = max(attempt.index, self.ledger.put_back_at.get(attempt.operation_id, 0))
+            if since < index and call.token >= token and attempt.number > last:
                 raise self.broken(
                     f"entry {index} asked to cancel {attempt.operation_id!r} after attempt {last}, and attempt "
                     f"{attempt.number} followed in {text(call)}"

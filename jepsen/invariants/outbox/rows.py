@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from ....base.levels import STAMPS_LEVEL
 from ....raft.core.entry import Entry, EntryKind
 from ..ledger import Ledger
 from ..observed import ObservedNode
@@ -50,9 +49,7 @@ class NothingVanishes(Property):
         if lost := missing - self._not_kept:
             raise self.broken(f"these commands were submitted and are not in the log: {sorted(lost)}")
         if missing and not reports_disagreement(world):
-            state = self._first.reference.at_end().applier.cluster.state
-            if state.level >= STAMPS_LEVEL and state.level_index == 1:  # Lower levels do not count the taken rows.
-                raise self.broken(f"the restore lost the rows {sorted(missing)}, and health does not say so")
+            raise self.broken(f"the restore lost the rows {sorted(missing)}, and health does not say so")
 
 
 class NoFalseAlarm(Property):

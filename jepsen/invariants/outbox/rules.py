@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
-from ....base.levels import AMENDMENT_LEVEL, DOUBT_LEVEL, FENCED_TERMS_LEVEL, REVIVAL_LEVEL
+from ....base.levels import LATE_CANCEL_LEVEL
 from ....base.token import FencingToken
 from ....outbox.state.codec import (
     Abandon,
@@ -89,13 +89,13 @@ class RuleState(NamedTuple):
             state=CommandState.COMMITTED, failures=0, lost=0, place=entry.index, maybe_applied=False, unwanted=False
         )
 
-    def all_attempts_settled(self, entry: Entry, *, fenced: bool, level: int) -> bool:
+    def all_attempts_settled(self, entry: Entry, *, fenced: bool) -> bool:
         """Whether it is certain that no attempt so far has applied the command or still can. At a fenced resource, an
         outcome from the current leader is enough, because the fence stops the unanswered attempts of earlier leaders.
         """
-        if level >= DOUBT_LEVEL and not fenced:
+        if not fenced:
             return not self.maybe_applied  # Only a query or an operator clears this after a lost attempt.
-        settled = fenced and self.token is not None and self.token.term == entry.term
+        settled = self.token is not None and self.token.term == entry.term
         return not self.maybe_applied and (settled or not self.lost)
 
 
@@ -148,7 +148,7 @@ class OutboxRules(Property):
         if replay.machine.forgotten != forgotten:
             self._forgotten(entry, replay)
         if isinstance(made, Redrive):
-            self._redriven(entry, touched, replay, revived=revived, refused=refused)
+            self._redriven(entry, made, touched, replay, revived=revived, refused=refused)
         elif isinstance(made, Dispatch):
             self._dispatched(entry, made, touched, highest)
         elif isinstance(made, Outcome):
@@ -174,6 +174,10 @@ class OutboxRules(Property):
         operation = replay.machine.commands.get(made.operation_id)
         if operation is None:
             if not touched and 0 < time_in_id_ns(made.operation_id) <= replay.machine.forgotten_ids_ns:
+                return
+            # The ledger lacks the submissions that came before a restore.
+            may_be_old = self.ledger.first_index[made.operation_id] < entry.index or self.ledger.incarnation > 1
+            if not touched and may_be_old and replay.machine.forgotten_ids.get(made.operation_id) is not None:
                 return
             raise self.broken(f"{_text(entry)} submits {made.operation_id!r}, which is not known and not too old")
         for known, was in touched.values():
@@ -233,11 +237,11 @@ class OutboxRules(Property):
         was_unsure = was.maybe_applied or (counts and verdict in _UNSURE)
         was_unsure = was_unsure and not (counts and verdict in _SURE)
         allowed_states: tuple[CommandState, ...] = _AFTER[verdict]
-        fenced, level = _is_fenced(replay, operation), replay.applier.cluster.level
-        heard = was._replace(maybe_applied=was_unsure).all_attempts_settled(entry, fenced=fenced, level=level)
+        fenced = _is_fenced(replay, operation)
+        heard = was._replace(maybe_applied=was_unsure).all_attempts_settled(entry, fenced=fenced)
         if was.unwanted and verdict in _AGAIN and heard:
             allowed_states = (CommandState.CANCELLED,)
-        elif was.unwanted and verdict in _AGAIN and (level >= DOUBT_LEVEL or not fenced):
+        elif was.unwanted and verdict in _AGAIN:
             allowed_states = (CommandState.IN_DOUBT,)
         after = operation.state if counts and operation.state in allowed_states else None
         if counts and after is None:
@@ -251,17 +255,13 @@ class OutboxRules(Property):
     def _activated(
         self, entry: Entry, made: Activation, touched: Touched, previous: Activation | None, replay: Replay
     ) -> None:
-        highest, level = FencingToken(0, 0) if previous is None else previous.token, replay.applier.cluster.level
+        highest = FencingToken(0, 0) if previous is None else previous.token
         current = _is_current(entry, made.token, highest)
-        # From feature level 4 the guarantee under which the attempt was made counts as well as the new one.
-        guarantees = {made.guarantee, previous.guarantee} if previous and level >= DOUBT_LEVEL else {made.guarantee}
+        # The guarantee under which the attempt was made counts as well as the new one.
+        guarantees = {made.guarantee, previous.guarantee} if previous else {made.guarantee}
         for operation, was in touched.values():
             left = was.state is CommandState.DISPATCHED and was.token is not None and was.token < made.token
-            # Below feature level 4, a fenced resource may get another attempt of a command that is to be cancelled.
-            not_repeated = (
-                level >= DOUBT_LEVEL or made.guarantee == "keyed" or (was.maybe_applied and level < FENCED_TERMS_LEVEL)
-            )
-            doubtful = "naked" in guarantees or (was.unwanted and not_repeated)
+            doubtful = "naked" in guarantees or was.unwanted
             after = CommandState.IN_DOUBT if doubtful else CommandState.COMMITTED
             then = was._replace(
                 state=after, lost=was.lost + 1, maybe_applied=was.maybe_applied or guarantees != {"fenced"}
@@ -284,13 +284,18 @@ class OutboxRules(Property):
                     f"{_text(entry)}: {_told(operation, was)}, due at {operation.next_try_ns}, not {expected}"
                 )
 
-    def _redriven(self, entry: Entry, touched: Touched, replay: Replay, *, revived: bool, refused: bool) -> None:
+    def _redriven(
+        self, entry: Entry, made: Redrive, touched: Touched, replay: Replay, *, revived: bool, refused: bool
+    ) -> None:
         for known, was in touched.values():
             # Reading a command from the archive gives a copy, which may be out of date. Look up the command's current
             # record.
             operation = replay.machine.commands.get(known.operation_id) or known
             allowed = not refused and (revived or was.state is CommandState.DEAD)
-            self._expect(entry, operation, was, was.requeued(entry) if allowed else was)
+            then = was.requeued(entry)
+            if made.in_place and was.state is CommandState.DEAD:
+                then = then._replace(place=was.place)
+            self._expect(entry, operation, was, then if allowed else was)
 
     def _repaired(self, entry: Entry, made: Redo | Abandon, touched: Touched, lost: set[int], replay: Replay) -> None:
         """A redo requeues a command whose effect is lost. An abandonment cancels those whose rows are lost."""
@@ -322,13 +327,15 @@ class OutboxRules(Property):
             if isinstance(made, Cancel) and current:
                 operation = replay.machine.commands.get(made.operation_id) or operation  # The archive gives copies.
                 then = self._cancelled(replay, entry, made, operation, was)
+                if replay.applier.cluster.level >= LATE_CANCEL_LEVEL and was.state in ("succeeded", "failed"):
+                    then = was._replace(unwanted=True)
             elif isinstance(made, Discard) and was.state is CommandState.DEAD:
                 then = was._replace(state=CommandState.FAILED)
             elif isinstance(made, Resolve) and current and _is_open_to(made, was):
                 then = _after_resolve(made, was, over=_is_over(entry, operation))
             elif isinstance(made, Expiry) and current and was.state in _FREE and _is_over(entry, operation):
-                fenced, level = _is_fenced(replay, operation), replay.applier.cluster.level
-                heard = was.all_attempts_settled(entry, fenced=fenced, level=level)
+                fenced = _is_fenced(replay, operation)
+                heard = was.all_attempts_settled(entry, fenced=fenced)
                 then = was._replace(state=CommandState.DEAD if heard else CommandState.IN_DOUBT)
             elif isinstance(made, Uncertain) and current and was.state in (*_FREE, CommandState.DEAD):
                 doubtful = made.in_doubt and was.state in _FREE
@@ -369,15 +376,13 @@ def _is_fenced(replay: Replay, operation: CommandRecord) -> bool:
 
 def _may_be_sent_again(operation: CommandRecord, replay: Replay) -> bool:
     """Whether a failed command may be redriven. No operator may have discarded it, and the failure must not come from
-    the resource's ledger, which would give the same answer again. At feature level 3, every attempt must also have been
-    answered.
+    the resource's ledger, which would give the same answer again.
     """
-    if operation.state is not CommandState.FAILED or replay.applier.cluster.level < REVIVAL_LEVEL:
+    if operation.state is not CommandState.FAILED:
         return False
     recorded = any(each in operation.error for each in ("stored answer", "OPERATION_ID_REUSED", "LANE_SUPERSEDED"))
     discarded = operation.history[-1].note.startswith("discarded")
-    unanswered = replay.applier.cluster.level < DOUBT_LEVEL and (operation.maybe_applied or operation.lost_attempts)
-    return not (unanswered or recorded or discarded)
+    return not (recorded or discarded)
 
 
 def _was_never_accepted(operation: CommandRecord) -> bool:
@@ -415,38 +420,31 @@ def _after_cancel(
     """The expected state after a cancel request. The command is cancelled only if it is certain that no attempt has
     applied it or still can.
     """
-    level = replay.applier.cluster.level
     cancelled, unwanted = was._replace(state=CommandState.CANCELLED, unwanted=True), was._replace(unwanted=True)
     doubtful = unwanted._replace(state=CommandState.IN_DOUBT)
     if was.state is CommandState.DISPATCHED:
-        return doubtful if level >= DOUBT_LEVEL and was.token != made.token else unwanted
-    if level >= AMENDMENT_LEVEL and (was.state in ("in-doubt", "dead") or _may_be_sent_again(operation, replay)):
+        return doubtful if was.token != made.token else unwanted
+    if was.state in ("in-doubt", "dead") or _may_be_sent_again(operation, replay):
         return unwanted
     if was.state not in _FREE and replay.machine.losses.status(Lost.EFFECT, made.operation_id) is LossStatus.OPEN:
         return unwanted
     if was.state not in _FREE:
         return unwanted if made.also_in_doubt and was.state is CommandState.IN_DOUBT else was
-    if level >= DOUBT_LEVEL and made.absent:
+    if made.absent:
         return cancelled._replace(maybe_applied=False)
     fenced = _is_fenced(replay, operation)
-    heard = was.all_attempts_settled(entry, fenced=fenced, level=level)
+    heard = was.all_attempts_settled(entry, fenced=fenced)
     if not fenced:
         # The product also handles a resource that used to be fenced. That case is omitted here, because a simulated
         # resource never changes its guarantee.
         return cancelled if heard else doubtful
     timed = operation.not_before_ns > 0 or operation.deadline_ns > 0
     of_this_leader = operation.term == entry.term or (was.token is not None and was.token.term == entry.term)
-    # No leader can have executed the command if none has activated the resource in the command's term or later. The
-    # product makes use of that from feature level 3.
-    since = was.token.term if was.token and level >= DOUBT_LEVEL else operation.term
-    inactive = level >= FENCED_TERMS_LEVEL and _active_token(replay, operation.resource).term < since
-    behind = level >= DOUBT_LEVEL and not was.attempt and is_behind
-    if heard and (timed or of_this_leader or inactive or behind):
-        return cancelled
-    if level >= DOUBT_LEVEL:
-        return doubtful
-    behind_the_fence = was.token is None or was.token < made.token
-    return cancelled if made.absent and behind_the_fence else unwanted
+    # No leader can have executed the command if none has activated the resource in the command's term or later.
+    since = was.token.term if was.token else operation.term
+    inactive = _active_token(replay, operation.resource).term < since
+    behind = not was.attempt and is_behind
+    return cancelled if heard and (timed or of_this_leader or inactive or behind) else doubtful
 
 
 def _unfinished(replay: Replay, touched: Touched) -> dict[str, list[CommandRecord]]:

@@ -13,7 +13,6 @@ from collections.abc import Iterator
 from operator import attrgetter, itemgetter
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from ....base.levels import RESUMED_LEVEL
 from ....base.units import MILLISECOND, SECOND
 from ....outbox.dispatch.policy import OnDead
 from ....outbox.state.command_state import CommandState
@@ -76,8 +75,8 @@ class StallsAreReported(Property):
         self._rows: defaultdict[int, dict[int, HistoryRow]] = defaultdict(dict)
         """The history of each command, by its index and the row's."""
         self._endings: defaultdict[str, list[_Ending]] = defaultdict(list)
-        self._resumed: defaultdict[str, dict[int, tuple[int, int]]] = defaultdict(lambda: {0: (0, 0)})
-        """The time and the feature level at which each pause ended, by resource and log index."""
+        self._resumed: defaultdict[str, dict[int, int]] = defaultdict(lambda: {0: 0})
+        """The time at which each pause ended, by resource and log index."""
         self._held: dict[tuple[str, int], int] = {}
         """Since when each due row has been seen in the table, by operation id and the term of an idle leader."""
 
@@ -109,9 +108,7 @@ class StallsAreReported(Property):
             elif entry.kind == EntryKind.CLUSTER and result:
                 match decode_change(entry):
                     case SetPause(resource, False):
-                        state = node.node.applier.cluster.state
-                        level = state.level if state.level_index < entry.index else 0
-                        self._resumed[resource][entry.index] = entry.time_ns, level
+                        self._resumed[resource][entry.index] = entry.time_ns
 
     def _changed(self, command: CommandRecord, index: int) -> None:
         history = [row for row in command.history if row.index <= index]
@@ -138,7 +135,10 @@ class StallsAreReported(Property):
         for each in stalled.values():
             if (command := leader.machine.by_id.get(each.command)) and (excuse := self._excuse(leader, command)):
                 raise self.broken(f"{leader} reports that {each.message}, but {excuse}")
-        if not is_idle(leader):
+        is_held = leader.directory.identity.is_held
+        if is_held and not any((each.cause, each.severity) == ("held", Severity.FAILING) for each in found):
+            raise self.broken(f"{leader} is held, and does not report it")
+        if is_held or not is_idle(leader):
             self._held.clear()
             return
         limit_ns = leader.effects.now_ns() - world.stall_after_ns - LATE_NS
@@ -157,7 +157,7 @@ class StallsAreReported(Property):
         in_lane = (each for each in self._endings_of(command.resource) if command.lane and each.lane == command.lane)
         awaited = (each for each in in_lane if not each.was_dead or _dead_blocks(leader, command.resource))
         ahead = (each.time_ns for each in awaited if each.position < command.lane_position)
-        due_ns = max(rows[start].time_ns, command.not_before_ns, self._last_resumed(command.resource)[0], *ahead)
+        due_ns = max(rows[start].time_ns, command.not_before_ns, self._last_resumed(command.resource), *ahead)
         is_its_turn = attempts and (command.state is CommandState.DISPATCHED or command.next_try_ns > now_ns)
         is_in_line = not is_its_turn and len(attempts) < FAILING_FROM
         return _Wait(due_ns, attempts, max(due_ns, command.next_try_ns, *attempts) if is_in_line else 0)
@@ -166,7 +166,7 @@ class StallsAreReported(Property):
         """The latest comes first."""
         return (each for each in reversed(self._endings[resource]) if each.entry_index <= self._judged_index)
 
-    def _last_resumed(self, resource: str) -> tuple[int, int]:
+    def _last_resumed(self, resource: str) -> int:
         return next(each for index, each in reversed(self._resumed[resource].items()) if index <= self._judged_index)
 
     def _ended_ns(self, resource: str, due_by_ns: float = math.inf) -> int:
@@ -191,9 +191,6 @@ class StallsAreReported(Property):
             return "it is not due"
         grain_ns, snapshot_ns = stall_after_ns // EARLY_SHARE, self._snapshots_ns[leader.name]
         limit_ns = now_ns - stall_after_ns + grain_ns
-        resumed_ns, level = self._last_resumed(name)
-        if limit_ns < resumed_ns <= snapshot_ns and level < RESUMED_LEVEL:
-            return ""  # The snapshots of this level do not say when a pause has ended.
         due_ns, attempts, joined_ns = self._wait_of(leader, command, now_ns)
         # A snapshot lacks most endings. After a few elections, a command gets no benefit of the doubt for them.
         is_doubted = leader.raft.current_term >= command.term + ELECTIONS_EXCUSED

@@ -14,7 +14,6 @@ from collections.abc import Collection, Iterator
 from operator import attrgetter
 from typing import TYPE_CHECKING, cast
 
-from ....base.levels import STAMPS_LEVEL
 from ....base.units import MILLISECOND, SECOND
 from ....outbox.dispatch.calls.batch import attempt_of
 from ....outbox.dispatch.policy import OnDead
@@ -73,6 +72,8 @@ class BoundedWait(Property):
         leader = world.leader()
         if leader is None or not is_idle(leader):
             return
+        if leader.directory.identity.is_held:
+            return  # Nothing may run before the release. `StallsAreReported` checks that health says so.
         if world.wrong_disks and world.incarnation == 1 and reports_disagreement(world):
             return  # On the wrong disks, work may wait for the operator.
         if self._term != (term := (world.incarnation, leader.raft.current_term)):
@@ -231,7 +232,7 @@ class HonestHealth(Property):
         client, now_ns = cast("ResourceClient", leader.effects.resources[name]), leader.loop.cluster_time_ns()
         spec, lanes = client.spec, dict[str | int, list[CommandRecord]]()
         dead = leader.machine.dead.get(name, {}).values() if spec.dispatch.on_dead is OnDead.BLOCK else ()
-        for each in (*dead, *sorted(leader.machine.pending.get(name, {}).values(), key=attrgetter("lane_position"))):
+        for each in sorted((*dead, *leader.machine.pending.get(name, {}).values()), key=attrgetter("lane_position")):
             if each.state is not CommandState.DEAD or each.lane not in lanes:
                 lanes.setdefault(each.lane or each.index, []).append(each)
         queued = spec.dispatch.interval_ns or client.under_way >= (spec.dispatch.concurrency or spec.concurrency)
@@ -255,7 +256,7 @@ def _failed_ns(command: CommandRecord) -> int:
 
 
 def _waits_to_run_apart(leader: SimNode, command: CommandRecord) -> bool:
-    """Whether the command was interrupted twice, and another such command is running (docs/reference/lifecycle.md)."""
+    """Whether the command was interrupted twice, and another such command is running (docs/lifecycle.md)."""
     others = (each for pending in leader.machine.pending.values() for each in pending.values())
     return command.lost_attempts >= 2 and any(
         each.lost_attempts >= 2 and each.state is CommandState.DISPATCHED and each.token == leader.effects.token
@@ -307,7 +308,6 @@ def _could_call(leader: SimNode, spec: ResourceSpec) -> bool:
         and client.under_way < (spec.dispatch.concurrency or spec.concurrency)
         and spec.name not in leader.applier.cluster.pauses
         and spec.name not in leader.effects.replacements.waiting
-        and (leader.directory.incarnation == 1 or leader.levels.level >= STAMPS_LEVEL)
         and leader.effects.status()[spec.name].activation == "active"
     )
 
@@ -316,8 +316,8 @@ def _startable(leader: SimNode, spec: ResourceSpec) -> Iterator[CommandRecord]:
     """The commands that are due, and first in their lanes."""
     now_ns, machine = leader.loop.cluster_time_ns(), leader.machine
     dead = machine.dead.get(spec.name, {}).values() if spec.dispatch.on_dead is OnDead.BLOCK else ()
-    lanes = {each.lane for each in dead}
-    for command in sorted(machine.pending[spec.name].values(), key=attrgetter("lane_position")):
+    lanes = set()
+    for command in sorted((*dead, *machine.pending[spec.name].values()), key=attrgetter("lane_position")):
         first = not command.lane or command.lane not in lanes
         lanes.add(command.lane)
         due = max(command.not_before_ns, command.next_try_ns) <= now_ns and not 0 < command.deadline_ns <= now_ns

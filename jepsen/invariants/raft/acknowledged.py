@@ -1,5 +1,5 @@
 """An acknowledged entry is in every later leader's log, and eventually on every node. A reported outcome never changes,
-unless a failed command is redriven or a lost effect is redone (docs/reference/lifecycle.md).
+unless a failed command is redriven or a lost effect is redone (docs/lifecycle.md).
 """
 
 from __future__ import annotations

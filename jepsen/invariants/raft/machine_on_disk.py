@@ -1,7 +1,7 @@
 """A machine on disk has each committed change once, and gives the same results however its state was recovered.
 
 A snapshot, which lets the log be compacted, covers only what the machine has synced. The version rises only when
-every member is connected and has the new one. Its indexes keep the order that docs/reference/machines.md gives.
+every member is connected and has the new one. Its indexes keep the order that docs/contributing/machines.md gives.
 """
 
 from __future__ import annotations

@@ -6,7 +6,6 @@ from collections.abc import Callable
 from dataclasses import replace
 from random import Random
 
-from ....base.levels import DOUBT_LEVEL
 from ....base.units import MILLISECOND, SECOND
 from ....outbox.requests import Wait
 from ....outbox.resource import Guarantee
@@ -171,10 +170,9 @@ def stall(stage: Stage, where: str) -> None:
     define()
 
 
-def _edited(spec: ResourceSpec, level: int, random: Random) -> ResourceSpec | None:
+def _edited(spec: ResourceSpec, random: Random) -> ResourceSpec | None:
     """A definition as it might stand in one node's file. None removes the resource."""
-    # Below feature level 4, an attempt is not judged by the guarantee under which it was made.
-    may_drop_keys = spec.guarantee is Guarantee.KEYED and level >= DOUBT_LEVEL
+    may_drop_keys = spec.guarantee is Guarantee.KEYED
     removed = random.choice(("credit", "settle"))
     policies = (
         replace(spec.dispatch, limits=Limits(random.choice((3, 1000)))),
@@ -203,7 +201,7 @@ def different_files(
     build_backlog(stage, leader, resource, count, pick)
     resource.lose_answers(random.randint(0, 3))
     for name in world.names:
-        after_ns, edited = random.randrange(SECOND), _edited(resource.spec, leader.machine.level, random)
+        after_ns, edited = random.randrange(SECOND), _edited(resource.spec, random)
         stage.later(after_ns, world.define, name, resource.name, edited)
         # The definition is read only then, because its limits may have been lifted meanwhile.
         world.later(SECOND + for_ns, lambda node: world.define(node, resource.name, resource.spec), name)

@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from ....base.levels import STAMPS_LEVEL
 from ....base.units import SECOND
 from ....outbox.state.codec import Command
 from ...invariants import PropertyViolated
@@ -37,7 +36,7 @@ def require(holds: object, otherwise: str) -> None:
 
 
 def heal(stage: Stage, database: Database) -> SimNode | None:
-    """Returns the leader, unless there is none or the feature level cannot be raised to record sources."""
+    """Returns the leader, unless there is none."""
     world = stage.world
     stage.heal()
     database.failing = 0
@@ -45,11 +44,7 @@ def heal(stage: Stage, database: Database) -> SimNode | None:
         database.delete_refused()  # This is the last step of the remedy for an earlier restore.
     if not within(world, lambda: (node := world.leader()) and node.active):
         return None
-    if world.elect().levels.level < STAMPS_LEVEL:
-        stage.other_client().call("cluster.upgrade", at=world.elect().name, once=True)
-        world.run_for(2 * SECOND)
-    leader = world.leader()
-    return leader if leader and leader.levels.level >= STAMPS_LEVEL else None
+    return world.leader()
 
 
 def insert(stage: Stage, name: str, lane: str = "", due_ns: int = 0, which: int = 0) -> None:

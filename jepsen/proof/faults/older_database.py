@@ -6,7 +6,6 @@ from random import Random
 from typing import Any
 
 from ....base.errors import OperationIdReused
-from ....base.levels import RECEIPTS_LEVEL
 from ....base.units import MILLISECOND, SECOND
 from ....outbox.resource import Guarantee
 from ....outbox.state.command_state import CommandState
@@ -80,8 +79,6 @@ class OlderDatabase:
         self._accepted: set[Loss] = set()
         """The losses that the operator has accepted after an earlier restore."""
         self._has_lost_rows = False
-        self._names_cancellations = True
-        """False if the database went back before the upgrade to the feature level that can name what is lost."""
 
     def _orders(self, count: int, due_s: int = 0) -> list[str]:
         names = [f"order-{len(self._world.submitted) + place}" for place in range(count)]
@@ -112,7 +109,7 @@ class OlderDatabase:
         self._orders(6)
         if to != "backup":
             self._backups = database.backup(), self._resource.backup()
-            self._is_named = world.elect().machine.level >= RECEIPTS_LEVEL
+            self._is_named = True
         if to != "idle-standby":
             # If this is the first row that the standby lacks, the new row with its id gets the same number too.
             self._orders(before := self._random.choice((0, 4)))
@@ -132,7 +129,6 @@ class OlderDatabase:
 
     def go_back(self, nodes: str, *, breaks_connections: bool) -> None:
         self._world.note("the database goes back")
-        self._names_cancellations = self._ledger.reference.at_end().machine.level >= RECEIPTS_LEVEL
         if nodes == "killed":
             restart(self._world)
         elif nodes == "leader-killed":
@@ -158,7 +154,7 @@ class OlderDatabase:
         for redone in filter(None, map(machine.commands.get, self._ledger.redone)):
             if redone.state is CommandState.FAILED:  # The redo after an earlier restore has not brought it back.
                 lost.add((Lost.EFFECT, redone.operation_id))
-        for name in (*machine.commands, *machine.index_queue) if machine.level >= RECEIPTS_LEVEL else ():
+        for name in (*machine.commands, *machine.index_queue):
             if (command := machine.commands.get(row := row_of(machine, name))) is None:
                 continue
             if row in database.lost_rows and (command.receipt or self._is_named):
@@ -179,8 +175,6 @@ class OlderDatabase:
             self._world.elect()
             self._world.run_for(WATCH_NS)
             listed, lost = {(each["lost"], each["id"]) for each in self._listed()}, self._lost()
-            listed -= {(Lost.CANCELLATION, name) for name in self._database.undated_cancellations} - lost
-            lost -= {each for each in lost - listed if each[0] == Lost.CANCELLATION and not self._names_cancellations}
             if listed == lost:
                 break
         require(listed == lost, f"the list of losses lacks {sorted(lost - listed)}, and adds {sorted(listed - lost)}")
@@ -219,7 +213,6 @@ class OlderDatabase:
 
     def repair(self, *, cancel: bool, interrupted: bool) -> None:
         stage, listed = self._stage, self._listed()
-        cancel = cancel and self._world.elect().machine.level >= RECEIPTS_LEVEL
         commands = self._ledger.reference.at_end().machine.commands
         positions = {each.operation_id: each.lane_position for each in commands.values()}
         if interrupted:

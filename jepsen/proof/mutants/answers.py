@@ -8,10 +8,11 @@ from __future__ import annotations
 from ....api.proposals import envelope
 from ....client.uncertainty import after_unknown
 from ....machines.hosts.memory.state import EmbeddedMachine
+from ....machines.proposals import ProposalService
 from ....outbox.dispatch import policy
 from ....outbox.dispatch.choosing.queue import DispatchQueue
 from ....outbox.service.submissions import ClientService
-from ....outbox.state import earlier_levels, uncertainty
+from ....outbox.state import uncertainty
 from ....outbox.state.uncertainty import IncarnationStart
 from .mutant import mutants_of
 
@@ -27,8 +28,8 @@ MUTANTS = (
     _mutant(
         "a redriven command is queued twice",
         DispatchQueue.__init__,
-        "str, None] = OrderedDict()",
-        f"str, None] = {_LIST_FOR_ORDERED_SET}",
+        "_ready: OrderedDict[CommandRecord | str, None] = OrderedDict()",
+        f"_ready: OrderedDict[CommandRecord | str, None] = {_LIST_FOR_ORDERED_SET}",
     ),
     _mutant(
         "a restored naked command is executed again",
@@ -50,13 +51,14 @@ MUTANTS = (
     ),
     _mutant(
         "a cancel relies on the most recent activations",
-        earlier_levels.was_fenced,
-        "if state.level >= FENCED_TERMS_LEVEL:",
-        "if False:",
+        uncertainty.may_have_been_applied,
+        "fenced = state.fenced_terms.get(command.resource, 0) >= last_term",
+        "fenced = any(each.activation.resource == command.resource and each.activation.guarantee == 'fenced' "
+        "for each in state.activations)",
     ),
     _mutant(
         "a lagging node answers that a command is dead",
-        ClientService._submit,
+        ClientService.submit,
         " and record.state is not _DEAD",
         "",
     ),
@@ -67,7 +69,7 @@ MUTANTS = (
         "(tracked := self._was_tracked_as_applied(index))",
         "(tracked := True)",
     ),
-    _mutant("proposals are not checked before the log", ClientService._propose, "body = check(body)", "pass"),
+    _mutant("proposals are not checked before the log", ProposalService._acceptable, "body = check(body)", "pass"),
     _mutant(
         "a proposal of an unknown format in the log stops the node",
         envelope.decode_envelope,

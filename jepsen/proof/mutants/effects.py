@@ -90,7 +90,7 @@ MUTANTS = (
     _mutant(
         "deadlines never expire",
         Deadlines._expire,
-        "elif command.state in _FREE and command.resource not in blocked:",
+        "elif command.state in _FREE:",
         "elif False:",
     ),
     _mutant("a paused resource is sent more commands", Dispatcher.paused.fget, "return ", "return False and "),  # type: ignore[attr-defined]  # mypy takes the property for a method.

@@ -77,7 +77,7 @@ MUTANTS = (
         "redrive.unless_cancelled and",
         "False and",
     )._replace(also=((CommandCalls.redrive, "if request.unless_cancelled and", "if False and"),)),
-    _mutant("two commands of a lane run side by side", DispatchQueue.take, " or self._one_per_lane", ""),
+    _mutant("two commands of a lane run side by side", DispatchQueue._take_from, " or self._one_per_lane", ""),
     _mutant(
         "health hides a blocked lane",
         DispatchQueue.obstacle,

@@ -5,6 +5,7 @@ from __future__ import annotations
 from ....outbox.state import bookkeeping, capture, lifecycle, operator_requests
 from ....outbox.state import snapshot as outbox_snapshot
 from ....outbox.state.archive import Archive
+from ....outbox.state.forgotten_ids import ForgottenIds
 from ....outbox.state.state import OutboxState
 from .mutant import mutants_of
 
@@ -13,6 +14,7 @@ _mutant = mutants_of("outbox")
 
 MUTANTS = (
     _mutant("an archived id is taken for new", Archive._find, "if other == hashed:", "if False:"),
+    _mutant("a forgotten id is taken for new", ForgottenIds.keep, "if ids:", "if False:"),
     _mutant("a restart changes where blocks end", outbox_snapshot._load_archive, "head.unsealed", "0"),
     _mutant(
         "a known command is added again",

@@ -43,7 +43,7 @@ queue.DispatchQueue.release_lane = lambda self, name, returned: [offer(self, eac
 
 _IN_RELAY = """
 from fencepost.jepsen.proof.planting import planted
-from fencepost.runtime.sources.relay import Relay
+from fencepost.sources.relay import Relay
 Relay.top = 0
 fault = planted(Relay.step, "if not rows:", "{}\\n    if not rows:")
 fault.__enter__()
@@ -58,7 +58,7 @@ SKIPS_LOWER_IDS = _IN_RELAY.format(
 DELETES_BEFORE_COMMIT = _IN_RELAY.format("await self._table.settle(rows, [])")
 
 DISK_FORGETS_IDS = """
-from fencepost.runtime.embedding.hosts.disk.state import DiskState
+from fencepost.machines.hosts.disk.state import DiskState
 def adopt(self, head, ids, *rest, true=DiskState.adopt):
     return true(self, head, type(ids)(), *rest)
 DiskState.adopt = adopt
@@ -72,19 +72,19 @@ SqliteMachine._replace = lambda self, draft: None
 """A store on SQLite receives a copy, but keeps its old state."""
 
 MARKS_ALWAYS_AGREE = """
-from fencepost.runtime.embedding.verdicts import checker, decide
+from fencepost.machines.verdicts import checker, decide
 decide.agree = checker.agree = lambda one, other, same_build: True
 """
 """No node notices that its outcome of an entry is not the cluster's."""
 
 NEVER_SCANS = """
-from fencepost.runtime.embedding.verdicts.scans import Scans
+from fencepost.machines.verdicts.scans import Scans
 Scans._begin_if_due = lambda self: None
 """
 """The nodes compare only the rows that commands write."""
 
 APPLIES_ENDINGS_TWICE = """
-from fencepost.runtime.embedding.applying.applier import ProposalApplier
+from fencepost.machines.applying.applier import ProposalApplier
 def deliver(self, entry, ending, recalled, true=ProposalApplier._deliver):
     if entry.index % 100 == 0:
         self._apply(entry, ending, recalled)

@@ -61,6 +61,7 @@ sql = '''INSERT INTO entries(operation, lane, place, payload)
 
 [resources.api]
 kind = "http"
+guarantee = "keyed"
 url = "{api}"
 answer_timeout = "5s"
 [resources.api.effects.credit]

@@ -51,20 +51,22 @@ def _parser() -> argparse.ArgumentParser:
     fixed.add_argument("--load", choices=LOADS)
     fixed.add_argument("--primary", nargs="+", choices=PRIMARIES, dest="primaries", help="in each failover, in turn")
     fixed.add_argument("--pooler", action="store_const", const=True, help="reach PostgreSQL through PgBouncer")
-    fixed.add_argument("--keep-rows", action=argparse.BooleanOptionalAction)
-    fixed.add_argument("--hold", action=argparse.BooleanOptionalAction, help="in each restore and forced recovery")
     fixed.add_argument("--events", nargs="*", choices=EVENTS, metavar="EVENT")
+    settings = parser.add_argument_group("instead of the default settings")
+    settings.add_argument("--no-keep-rows", action="store_const", const=False, dest="keep_rows")
+    settings.add_argument("--attempts", type=int, metavar="N", help="make a dead letter after this many")
+    settings.add_argument("--on-end-in-lane", action="store_const", const=True, help="order the charges' follow-ups")
     return parser
 
 
 def _plans(options: argparse.Namespace) -> Iterator[Plan]:
-    last = 1 if options.total_loss else 6 if options.restores else 4
+    last = 1 if options.total_loss else 2 if options.restores else 4
     seeds: Iterator[int] = itertools.chain(*options.seeds or [range(1, last + 1)])
     if options.minutes:
         end = time.monotonic() + 60 * options.minutes
         seeds = itertools.takewhile(lambda _: time.monotonic() < end, itertools.count(random.randrange(10**6, 10**9)))
     given = vars(options)
-    names = "form", "database", "load", "events", "primaries", "pooler", "keep_rows", "hold"
+    names = "form", "database", "load", "events", "primaries", "pooler", "keep_rows", "attempts", "on_end_in_lane"
     fixed = {name: given[name] for name in names if given[name] is not None}
     for seed in seeds:
         if options.total_loss:

@@ -18,8 +18,8 @@ from .dangers import Backup, Dangers, unmet
 from .forms import Cluster
 from .incidents import burst
 from .processes import Stuck
-from .restoring import back_up, begin_incarnation, excuse_restore, stop_for_good
-from .rules import FINAL, Exemption, Violation
+from .restoring import back_up, begin_incarnation, stop_for_good
+from .rules import FINAL, Violation
 from .site import Site
 
 WINDOW = 150
@@ -143,8 +143,6 @@ def _accept(site: Site, backup: Backup, *, empty: bool = False) -> None:
     incarnation = [f"--incarnation={number}" for number in re.findall(r"--incarnation (\d+)", refusal)[:1]]
     restore = re.search("restore a backup|snapshot restore", refusal)
     recover = re.search(r"fencepost cluster recover --unsafe --data-dir (\S+)", refusal)
-    if site.holds and "--hold" not in refusal:
-        raise Violation(2, f"the refusal prints no way out with --hold: {refusal}")
     if restore and (not recover or site.random.random() < 0.5):
         begin_incarnation(site, backup, *incarnation)
     elif recover:
@@ -159,36 +157,23 @@ def _accept(site: Site, backup: Backup, *, empty: bool = False) -> None:
 def restore_drill(site: Site) -> None:
     """A backup is tried out beside the live cluster, by mistake with the live database, and is then thrown away.
 
-    A copy with ``--hold`` must do no harm, even if somebody tries to release it. A plain copy follows.
+    The copy must do no harm, even if somebody tries to release it.
     """
-    backup = move_on_from(site, partial(back_up, site))
-    if site.holds:
-        with _running_copy(site, "--hold") as on_copy:
-            done = site.processes.run(*on_copy, "cluster", "release", check=False)
-            if "another cluster is at work" not in done.stderr:
-                raise Violation(
-                    1, f"the release of a copy does not notice the live cluster: {done.stdout}{done.stderr}"
-                )
-        site.recover()
-    with _running_copy(site):
-        site.processes.supervise(2)
-    excuse_restore(site, backup, held=False)
-    if site.processes.product.renames_follow_ups:
-        for ticket, row in site.judge.read().rows.items():
-            reports = row.reports(ticket)
-            site.judge.exempt(Exemption.REPORTED_BY_DRILL, (work for work in reports if reports[work] == "in-doubt"))
-    burst(site)
-    _accept(site, backup)
+    move_on_from(site, partial(back_up, site))
+    with _running_copy(site) as on_copy:
+        done = site.processes.run(*on_copy, "cluster", "release", check=False)
+        if "another cluster is at work" not in done.stderr:
+            raise Violation(1, f"the release of a copy does not notice the live cluster: {done.stdout}{done.stderr}")
 
 
 @contextmanager
-def _running_copy(site: Site, *options: str) -> Iterator[list[str]]:
+def _running_copy(site: Site) -> Iterator[list[str]]:
     """Restore and start a copy of the cluster. Yields the start of a ``fencepost`` command line that addresses it."""
     form, address = site.form, site.form.address("drill")
     on_copy = ["fencepost", "--endpoints", client_address(address), "--timeout=60s"]
-    site.note(f"a copy is restored {' '.join(options)}")
+    site.note("a copy is restored")
     form.define_drill()
-    form.fencepost("snapshot", "restore", "backup", "drill/n1", "--node=n1", f"--nodes=n1={address}", *options)
+    form.fencepost("snapshot", "restore", "backup", "drill/n1", "--node=n1", f"--nodes=n1={address}", *site.hold_option)
     form.start("drill")
     site.processes.run(*on_copy, "wait", "--for=ready")
     burst(site)

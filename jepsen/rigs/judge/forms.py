@@ -100,8 +100,11 @@ class Single(Form):
         super().__init__(processes, stack)
         self.nodes = ["n1"]
         self.node_hosts = self.handler_hosts = ["web1", "web2"]
-        stall = {} if "stall_after_s" in processes.product.lacks else {"stall_after_s": STALL_AFTER_S}
-        self._settings = {**settings, "data": "n1", "single": {"address": self.address("n1"), **stall}}
+        self._settings = {
+            **settings,
+            "data": "n1",
+            "single": {"address": self.address("n1"), "stall_after_s": STALL_AFTER_S},
+        }
         self._install(self._settings, *self.node_hosts)
 
     def define_drill(self) -> None:
@@ -129,10 +132,7 @@ class Cluster(Form):
         service = f"http://127.0.0.1:{balancer.port}"
         self.definitions.write_text(self.fencepost("definitions", "shop:outbox", "--service", service))
         self._init(",".join(f"{node}={self.address(node)}" for node in self.nodes), out=".")
-        # Several runs share a machine, which must not cause elections.
-        processes.environment |= {"FENCEPOST_RAFT_HEARTBEAT": "250ms", "FENCEPOST_RAFT_ELECTION_TIMEOUT": "2s"}
-        if "stall_after_s" not in processes.product.lacks:
-            processes.environment["FENCEPOST_OUTBOX_STALL_AFTER"] = f"{STALL_AFTER_S}s"
+        processes.environment["FENCEPOST_OUTBOX_STALL_AFTER"] = f"{STALL_AFTER_S}s"
         for node in self.nodes:
             self._define(node)
 

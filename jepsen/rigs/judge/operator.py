@@ -16,7 +16,7 @@ from .processes import Stuck
 from .providers import Providers
 from .rules import Exemption, Work
 
-HANDLER_TIMEOUT_S = 8
+REQUEST_ARRIVES_WITHIN_S = 8
 NOTE = "--note=looked it up"
 RESOLVED_AT_ONCE = 20
 SKIPPED_NUMBERS = 10_000
@@ -89,7 +89,7 @@ class Operator:
         since = self._in_doubt_since.setdefault((id, command["attempt"]), time.monotonic())
         if self._providers.has_applied(work):
             self._resolve_as_done(id)
-        elif time.monotonic() > since + HANDLER_TIMEOUT_S:  # Until then, a request may still arrive.
+        elif time.monotonic() > since + REQUEST_ARRIVES_WITHIN_S:
             refused = self.run("command", "resolve", id, "--as=failed", NOTE).returncode
             if not refused and work.effect == "charge" and command["cancel_asked_ns"]:
                 self._judge.evidence.orders[work.ticket].found_unpaid = True
@@ -125,6 +125,8 @@ class Operator:
         return work.effect == "charge" and self._judge.evidence.orders[work.ticket].cancel_requested
 
     def _excuse_move(self, work: Work, at: float | None = None) -> None:
+        if "safe-defaults" not in self._form.processes.product.lacks:
+            return  # A dead letter blocks its lane, and keeps its place there.
         follow_up = [Work("charged", work.ticket)] if work.effect == "charge" else []
         self._judge.exempt(Exemption.REDRIVEN, [work, *follow_up], at)
 

@@ -8,7 +8,7 @@ import subprocess
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
-from functools import cached_property, partial
+from functools import cached_property
 from pathlib import Path
 
 from ..servers import TIMEOUT_S, child_command
@@ -17,11 +17,9 @@ RESTART_AFTER_S = 5.0
 """The least time between two starts of a process that ends by itself."""
 
 _LACKS = """
-from inspect import signature
-from fencepost import Node, Outbox
-for name, function in ("stall_after_s", Node.single), ("keep_rows", Outbox.source), ("on_end_in_lane", Outbox.effect):
-    if name not in signature(function).parameters:
-        print(name)
+from fencepost import Node
+if not hasattr(Node, "release_cluster"):
+    print("safe-defaults")
 """
 _WRONG_CLOCK = """
 import os, time
@@ -46,14 +44,7 @@ class Product:
     @cached_property
     def lacks(self) -> list[str]:
         """The options of the shop and its operator that this release does not have."""
-        ask = partial(subprocess.check_output, text=True)
-        restore = ask([self.python, "-I", "-m", "fencepost", "snapshot", "restore", "--help"])
-        return ask([self.python, "-I", "-c", _LACKS]).split() + ["--hold"] * ("--hold" not in restore)
-
-    @property
-    def renames_follow_ups(self) -> bool:
-        """Whether the release is below feature level 8, which came together with ``--hold``."""
-        return "--hold" in self.lacks
+        return subprocess.check_output([self.python, "-I", "-c", _LACKS], text=True).split()
 
 
 class Processes:

@@ -30,8 +30,8 @@ def begin_incarnation(site: Site, backup: Backup, *options: str, survivor: str =
     form = site.form
     site.note(f"{'recovery' if survivor else 'restore'} after {len(site.customers.orders)} orders")
     stop_for_good(site, *form.node_hosts, kill=True)
-    cancelled = excuse_restore(site, backup, held=site.holds)
-    printed = _make_directories(site, survivor, *options, *["--hold"] * site.holds)
+    cancelled = excuse_restore(site, backup)
+    printed = _make_directories(site, survivor, *options, *site.hold_option)
     site.processes.supervise(LOOK_EVERY_S)  # The workers finish their calls.
     lost = set() if site.keeps_rows else _find_lost_work(site)
     started_at = time.time()
@@ -41,22 +41,18 @@ def begin_incarnation(site: Site, backup: Backup, *options: str, survivor: str =
             form.add(node, like=survivor)
     else:
         form.start(*form.node_hosts)
-    if site.holds:
-        return _release(site, printed, started_at, lost, cancelled)
-    if not site.keeps_rows:
-        _resubmit_if_told(site, lost, cancelled)
-    return started_at
+    return _release(site, printed, started_at, lost, cancelled)
 
 
 def stop_for_good(site: Site, *hosts: str, kill: bool = False) -> None:
     """Stop nodes whose log may never run again, and so cannot copy its last endings to the source."""
     since = time.time() - UNCOPIED_S
     site.processes.stop(*hosts, kill=kill)
-    if site.keeps_rows and not site.processes.product.renames_follow_ups:
+    if site.keeps_rows:
         site.judge.exempt(Exemption.ENDING_NOT_COPIED, (work for work, at in site.providers.applied[:] if at > since))
 
 
-def excuse_restore(site: Site, backup: Backup, *, held: bool) -> set[Work]:
+def excuse_restore(site: Site, backup: Backup) -> set[Work]:
     """Returns the charges whose cancellations a restored cluster may have forgotten."""
     evidence, orders = site.judge.read(), site.customers.orders
     for ticket, row in evidence.rows.items():
@@ -66,12 +62,7 @@ def excuse_restore(site: Site, backup: Backup, *, held: bool) -> set[Work]:
     if site.keeps_rows:
         return set()
     tickets = set(orders) - backup.ended
-    cancelled = {Work("charge", ticket) for ticket in tickets if orders[ticket].cancel_requested}
-    if not held:
-        site.judge.exempt(Exemption.CANCELLATION_FORGOTTEN, cancelled)
-    if site.processes.product.renames_follow_ups:
-        site.judge.exempt(Exemption.ENDED_AGAIN, (Work(each, at) for at in tickets for each in ("charged", "ship")))
-    return cancelled
+    return {Work("charge", ticket) for ticket in tickets if orders[ticket].cancel_requested}
 
 
 def _make_directories(site: Site, survivor: str, *options: str) -> str:
@@ -143,18 +134,8 @@ def _cancel_by_command(site: Site, cancelled: set[Work]) -> set[Work]:
 # -- lost rows and cancellations ----------------------------------------------------------------------
 
 
-def _resubmit_if_told(site: Site, lost: set[Work], cancelled: set[Work]) -> None:
-    site.processes.wait_until(site.judge.has_compared, "the comparison with the source")
-    alarm = site.judge.check(strict=False)
-    if "again under that id" not in alarm:
-        return
-    _resubmit_paid(site, _resubmit(site, lost, cancelled, checks_first="except of work that has taken effect" in alarm))
-    if "recurring work" in alarm:
-        site.schedule_renewal()
-
-
-def _resubmit(site: Site, lost: set[Work], cancelled: set[Work], *, checks_first: bool = True) -> set[Work]:
-    """Enqueue the lost work and the cancellations again. With ``checks_first``, a paid charge is not cancelled.
+def _resubmit(site: Site, lost: set[Work], cancelled: set[Work]) -> set[Work]:
+    """Enqueue the lost work and the cancellations again. A paid charge is not cancelled.
 
     Returns the lost charges that were cancelled too late. Those are left out, because a cancellation that still waits
     in the table would get their rows refused.
@@ -169,7 +150,7 @@ def _resubmit(site: Site, lost: set[Work], cancelled: set[Work], *, checks_first
         for work in sorted(lost | {work for work in cancelled if work.ticket in rows}):
             order = site.customers.orders[work.ticket]
             is_cancelled = work.effect == "charge" and order.cancel_requested
-            if is_cancelled and checks_first and site.providers.has_applied(work):
+            if is_cancelled and site.providers.has_applied(work):
                 paid |= {work} & lost
                 continue
             _submit(site, work, *[work.effect] * (work in lost), *["cancel"] * is_cancelled)

@@ -12,6 +12,7 @@ from functools import cached_property
 from typing import NamedTuple
 
 STALL_AFTER_S = 10
+"""The only setting that every run changes. It hastens the alarm, which by default would take ten minutes an event."""
 PATIENCE_S = STALL_AFTER_S + 15
 """How long work may stand still while the check passes."""
 CLOCK_ERROR_S = 0.25
@@ -50,11 +51,8 @@ class Exemption(Enum):
     REDRIVEN = "redriven"
     REDONE = "redone"
     RESUBMITTED = "resubmitted"
-    ENDED_AGAIN = "ended again"
-    CANCELLATION_FORGOTTEN = "cancellation forgotten"
     OLD_PRIMARY_READ = "old primary read"
     LOST_WITH_DATABASE = "lost with the database"
-    REPORTED_BY_DRILL = "reported by a drill"
     ENDING_NOT_COPIED = "ending not copied"
     CLOCK_AHEAD = "clock ahead"
 
@@ -178,9 +176,6 @@ class Evidence:
                 found[Work("mail", ticket)] = order.placed_at
             if Work("book", ticket) not in applied:
                 found[Work("book", ticket)] = order.placed_at
-        for work in self.exempt[Exemption.REPORTED_BY_DRILL]:
-            if work in applied or self.orders[work.ticket].may_fail(work.effect):
-                found.pop(work, None)
         return found
 
     def waiting(self, due_by: float) -> list[Work]:
@@ -201,10 +196,10 @@ def misbookings(entries: Iterable[tuple[Work, float]]) -> Iterator[str]:
 def wrong_effects(evidence: Evidence) -> Iterator[str]:
     yield from misbookings(evidence.applied)
     for ticket, row in evidence.rows.items():
-        if row.refunded and row.paid and not evidence.excuses(Work("charged", ticket), Exemption.ENDED_AGAIN):
+        if row.refunded and row.paid:
             yield f"order {ticket} was refunded, and is paid again"
     for work, count in Counter(work for work, _ in evidence.applied).items():
-        if count > 1 + evidence.exempt[Exemption.ENDED_AGAIN][work]:
+        if count > 1:
             yield f"{work} took effect {count} times"
     yield from _out_of_order(evidence)
     for work, at in evidence.applied:
@@ -214,7 +209,7 @@ def wrong_effects(evidence: Evidence) -> Iterator[str]:
         if work.ticket not in evidence.rows and not evidence.excuses(work, Exemption.LOST_WITH_DATABASE):
             yield f"{work} took effect, although its order was not committed"
         if work.effect == "charge" and not evidence.excuses(work, Exemption.CLOCK_AHEAD):
-            is_missed = evidence.excuses(work, Exemption.CANCELLATION_FORGOTTEN, Exemption.OLD_PRIMARY_READ)
+            is_missed = evidence.excuses(work, Exemption.OLD_PRIMARY_READ)
             if order.cancelled_in_time() and not is_missed:
                 yield f"{work} took effect after a timely cancellation"
             if order.due and at < order.due - CLOCK_ERROR_S:
@@ -269,8 +264,7 @@ def wrong_doubts(evidence: Evidence, in_doubt: Iterable[Work] = ()) -> Iterator[
     )
     listed = (work for work in in_doubt if not evidence.excuses(work, Exemption.ENDING_NOT_COPIED))
     for work in sorted(evidence.finished.intersection([*listed, *reported])):
-        if not evidence.excuses(work, Exemption.REPORTED_BY_DRILL):
-            yield f"{work} had finished before the restore, and is in doubt"
+        yield f"{work} had finished before the restore, and is in doubt"
 
 
 class Silence:

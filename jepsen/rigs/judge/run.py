@@ -56,14 +56,11 @@ def draw(seed: int, **fixed: Any) -> Plan:
     possible = _ANYWHERE + [event for event, need in _ONLY_WITH.items() if need in (form, database)]
     drawn = {
         "load": chance.choice(DRAWN_LOADS),
-        "keep_rows": chance.random() < 0.7,
         "query": chance.random() < 0.5,
-        "attempts": chance.choice([3, 10_000]),
         "events": tuple(event.__name__ for event in chance.sample(possible, 3)),
     }
     if "failover" in fixed.get("events", drawn["events"]):
         drawn["primaries"] = (chance.choice(PRIMARIES),)
-    drawn["hold"] = random.Random(f"hold {seed}").random() < 0.7
     return Plan(seed, **{**drawn, **fixed, "form": form, "database": database})
 
 
@@ -72,19 +69,15 @@ def total_loss(seed: int, orders: int, **fixed: Any) -> Plan:
 
 
 def restore_series(seed: int, count: int, **fixed: Any) -> Plan:
-    """Any four consecutive seeds cover both forms, with and without ``--hold``. Seeds from 5 on have ``keep_rows``.
-
-    No query can hide that a finished mail has gone in doubt.
-    """
-    form, hold = list(FORMS)[seed % 2], (seed - 1) // 2 % 2 == 0
-    plan = Plan(seed, form, "postgres", "lively", ("restores",), keep_rows=seed > 4, hold=hold, restores=count)
+    """Two seeds in a row have each form. No query can hide that a finished mail has gone in doubt."""
+    plan = Plan(seed, list(FORMS)[seed % 2], "postgres", "lively", ("restores",), restores=count)
     return replace(plan, **fixed)
 
 
 def failover_series(seed: int, count: int, **fixed: Any) -> Plan:
-    """Four seeds in a row have each form with each kind of standby. Seeds from 5 on have ``keep_rows``."""
+    """Four seeds in a row have each form with each kind of standby."""
     form, series = list(FORMS)[seed % 2], _SERIES[(seed - 1) // 2 % 2].__name__
-    plan = Plan(seed, form, "postgres", "brisk", (series,), keep_rows=seed > 4, query=True, failovers=count)
+    plan = Plan(seed, form, "postgres", "brisk", (series,), query=True, failovers=count)
     return replace(plan, **fixed)
 
 

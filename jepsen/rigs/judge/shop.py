@@ -73,12 +73,12 @@ class Pool:
 
 
 views, handlers = Pool("reconnect-views"), Pool("reconnect-handlers")
-retry = Retry(max_attempts=SETTINGS["attempts"], backoff_max_s=2)
+retry = SETTINGS["retry"] and {"retry": Retry(**SETTINGS["retry"])}
 outbox = Outbox()
 outbox.source("app", url_env="DATABASE_URL", **SETTINGS["source"])
-outbox.database("db", connect=handlers.session, retry=retry)
-outbox.handlers("payments", guarantee="keyed", retry=retry)
-outbox.handlers("mails", guarantee="naked", allow_duplicates=True, retry=retry)
+outbox.database("db", connect=handlers.session, **retry)
+outbox.handlers("payments", guarantee="keyed", **retry)
+outbox.handlers("mails", guarantee="naked", allow_duplicates=True, **retry)
 
 
 @dataclass
@@ -141,7 +141,7 @@ def send(effect: str, order: Order, key: str = "") -> None:
     afterwards()
 
 
-@outbox.effect(resource="payments", timeout_s=600)
+@outbox.effect(resource="payments")
 def ship(context: EffectContext, order: Order) -> None:
     send("ship", order, key=context.operation_id)
 
@@ -162,7 +162,7 @@ def mailed(context: EffectContext, ending: Ending[Order, bool], session: Session
     session.execute(orders.update().filter_by(ticket=ending.request.ticket).values(mail=str(ending.state)))
 
 
-@outbox.effect(resource="payments", on_end=charged, timeout_s=600, **SETTINGS["charge"])  # type: ignore[untyped-decorator]
+@outbox.effect(resource="payments", on_end=charged, **SETTINGS["charge"])  # type: ignore[untyped-decorator]
 def charge(context: EffectContext, order: Order) -> bool:
     send("charge", order, key=context.operation_id)
     return True
@@ -172,9 +172,7 @@ def was_mailed(context: EffectContext, order: Order) -> bool:
     return ask_provider("GET", "mail", order) == 200
 
 
-@outbox.effect(
-    resource="mails", on_end=mailed, timeout_s=SETTINGS["timeout_s"], query=was_mailed if SETTINGS["query"] else None
-)
+@outbox.effect(resource="mails", on_end=mailed, query=was_mailed if SETTINGS["query"] else None)
 def mail(context: EffectContext, order: Order) -> bool:
     send("mail", order)
     return True

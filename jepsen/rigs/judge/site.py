@@ -14,7 +14,7 @@ from .customers import Customers, Load
 from .databases import Postgres, Sqlite
 from .forms import Cluster, Single
 from .judge import Judge
-from .operator import HANDLER_TIMEOUT_S, Operator
+from .operator import Operator
 from .processes import Processes, Product
 from .providers import Providers
 from .rules import LEDGERS, PATIENCE_S, Evidence, Violation, Work
@@ -45,11 +45,11 @@ class Plan:
     load: str
     events: tuple[str, ...]
     keep_rows: bool = True
-    hold: bool = True
-    """Whether the operator restores and recovers with ``--hold``."""
+    """No seed changes this field or the next two, so the shop has default settings unless the caller asks."""
+    attempts: int | None = None
+    on_end_in_lane: bool = False
     query: bool = False
     """Whether the ``naked`` effect can ask its provider."""
-    attempts: int = 10_000
     orders: int = 0
     """The size of the event ``total_loss``."""
     failovers: int = 0
@@ -61,7 +61,8 @@ class Plan:
     pooler: bool = False
 
     def __str__(self) -> str:
-        options = " --no-keep-rows" * (not self.keep_rows) + " --no-hold" * (not self.hold)
+        options = " --no-keep-rows" * (not self.keep_rows) + " --on-end-in-lane" * self.on_end_in_lane
+        options += f" --attempts {self.attempts}" if self.attempts else ""
         return f"{self.seed} {self.form} {self.database} {self.load} {','.join(self.events)}{options}"
 
 
@@ -74,8 +75,8 @@ class Site:
         self.figures: list[str] = []
         """What the events have measured, for the summary of the run."""
         self.random = random.Random(f"events {plan.seed}")
-        self.keeps_rows = plan.keep_rows and "keep_rows" not in product.lacks
-        self.holds = plan.hold and "--hold" not in product.lacks
+        self.keeps_rows = plan.keep_rows
+        self.hold_option = ["--hold"] * ("safe-defaults" in product.lacks)
         self.note(repr(plan))
         self.database = DATABASES[plan.database](folder, stack)
         if isinstance(self.database, Postgres) and (plan.pooler or set(plan.primaries) != {"crashes"}):
@@ -84,7 +85,7 @@ class Site:
         self.processes = Processes(product, folder, self.note)
         stack.callback(self.processes.close)
         self.processes.environment["DATABASE_URL"] = self.database.url
-        in_lane = "on_end_in_lane" not in product.lacks
+        in_lane = plan.on_end_in_lane
         self.form = FORMS[plan.form](self.processes, stack, self._shop_settings(in_lane))
         self.customers = Customers(self.form.web_ports, plan.seed, self.load)
         evidence = Evidence(self.customers.orders, {}, [], self.load.period_s, in_lane)
@@ -96,13 +97,15 @@ class Site:
         self.schedule_renewal()
 
     def _shop_settings(self, in_lane: bool) -> dict[str, Any]:
+        source = {} if self.keeps_rows else {"keep_rows": 0}
+        if "safe-defaults" in self.processes.product.lacks:
+            source = {"keep_rows": 86_400} if self.keeps_rows else {}
         return {
             "provider": self.providers.server_port,
-            "source": {"keep_rows": 86_400} if self.keeps_rows else {},
+            "source": source,
             "charge": {"on_end_in_lane": True} if in_lane else {},
             "query": self.plan.query,
-            "attempts": self.plan.attempts,
-            "timeout_s": HANDLER_TIMEOUT_S,
+            "retry": {"max_attempts": self.plan.attempts} if self.plan.attempts else {},
             "period_s": self.load.period_s,
             "ledgers": LEDGERS,
             "driver": {"prepare_threshold": None} if self.plan.pooler and self.plan.database == "postgres" else {},

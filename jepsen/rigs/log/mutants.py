@@ -26,7 +26,7 @@ MUTANTS = (
     ),
     _mutant("an unknown outcome is reported as a refusal", sending._Waiting.fail, "self.unknown is not None", "False"),
     _mutant("calls that share an append get one offset", sending._Waiting.succeed, "end == total", "True"),
-    _mutant("a restart repeats generated ids", Log._entropy, "self._started.entropy(size)", "str(self._path).encode()"),
+    _mutant("a restart repeats generated ids", Log._entropy, "self._started.entropy(size)", "str(self).encode()"),
 )
 
 

@@ -4,13 +4,15 @@ search for such a mutant tries first.
 
 from __future__ import annotations
 
+from ....base.levels import FORGOTTEN_IDS_LEVEL
+from ....raft.core.level import FLOOR_LEVEL
 from ...proof.plan import Parameters
 from ...proof.schedule import HORIZON_S, Focus
 
 _LOST_ANSWERS = Focus("resource.answers-lost", {"resources": "naked", "think_ms": 100, "wishes": 0})
 _KILLED = Focus("process.kill-in-effect", {"resources": "naked", "think_ms": 100})
 _REPEATS = Focus("resource.answers-lost", {"resources": "ledger", "think_ms": 100})
-_CANCELS = Focus("operator.backlog operator.retry", {"resources": "keyed", "wishes": 1, "level": 4})
+_CANCELS = Focus("operator.backlog operator.retry", {"resources": "keyed", "wishes": 1, "level": FLOOR_LEVEL})
 _DIVERGED = Focus("network.long-tail", {"snapshot_entries": 0, "window_entries": 2}, "long-old-suffix")
 _FAILED_SYNCS = Focus("disk.sync-fails disk.power-cut", {"snapshot_entries": 0, "segment_kib": 256})
 _POWER_CUTS = Focus("disk.power-cut", {"segment_kib": 4, "snapshot_entries": 8})
@@ -19,9 +21,8 @@ _SLOW_DISKS = {"sync_spread_us": 400_000, "heartbeat_ms": 100, "election_timeout
 _CHEAP_LOG = {"snapshot_entries": 0, "window_entries": 0, "window_bytes": 0, "append_bytes_max": 1 << 20}
 _SLOW_LINKS = {"delay_spread_us": 60_000}
 _RATED: Parameters = {"resources": "naked", "rate": 10, "skew_s": 0, "failing": 0, "wishes": 0, "delay_spread_us": 700}
-_ON_END: Parameters = {"on_end": 1, "level": 3, "failing": 0.3, "wishes": 1, "resources": "keyed naked"}
+_ON_END: Parameters = {"on_end": 1, "level": FLOOR_LEVEL, "failing": 0.3, "wishes": 1, "resources": "keyed naked"}
 _ENDINGS = Focus("operator.backlog", _ON_END)
-_NEWEST_ENDINGS = Focus("operator.backlog", {**_ON_END, "level": 5})
 _RESTORES = Focus("cluster.restore operator.backlog", _ON_END)
 _RESTARTS = Focus("operator.backlog process.kill", {**_ON_END, "snapshot_entries": 8})
 
@@ -32,7 +33,7 @@ def _holders(kinds: str, **settings: int) -> Focus:
 
 
 def _answers(kinds: str, resources: str = "ledger", **settings: float) -> Focus:
-    usual = {"heartbeat_ms": 330, "election_timeout_ms": 1000, "think_ms": 3000, "skew_s": 0, "level": 3}
+    usual = {"heartbeat_ms": 330, "election_timeout_ms": 1000, "think_ms": 3000, "skew_s": 0, "level": FLOOR_LEVEL}
     return Focus(kinds, {"resources": resources, "wishes": 0, "rate": 0, **usual, **settings})
 
 
@@ -41,19 +42,21 @@ def _features(kinds: str, faults: int = 2, **settings: int | str) -> Focus:
     return Focus(kinds, {"resources": "ledger", "on_dead": "continue", **usual, **settings}, faults=faults)
 
 
-_WRONG_DISKS = _features("cluster.wrong-disks", 1, level=6)
-_OLDER_SOURCE = _features("source.restore", 1, level=6, on_end=1)
-_KEPT = _features("clients.rows cluster.restore", 3, level=6, keep_rows=1, resources="naked")
+_WRONG_DISKS = _features("cluster.wrong-disks", 1, level=FLOOR_LEVEL)
+_OLDER_SOURCE = _features("source.restore", 1, level=FLOOR_LEVEL, on_end=1)
+_KEPT = _features("clients.rows cluster.restore", 3, level=FLOOR_LEVEL, keep_rows=1, resources="naked")
 _SLOW_LOAD = _features("snapshot.slow-load", 1, snapshot_entries=8, retained_entries=0)
 _CRASHES = _features("machine.retries machine.crash", 8, on_disk=1, snapshot_entries=20)
 _BEHIND = _features("machine.retries machine.crash", 8, on_disk=1, snapshot_entries=8, retained_entries=0)
 _OLD_FILES = _features("machine.retries machine.old-file", 8, on_disk=1, snapshot_entries=8)
 _SHORT_LOG = {"snapshot_entries": 4, "retained_entries": 0, "election_timeout_ms": 1000, "heartbeat_ms": 330}
 _OVERTAKEN = _features("machine.retries machine.slow network.flapping", 20, on_disk=1, think_ms=300, **_SHORT_LOG)
-_MAJORITY = _features("machine.retries", 2, on_disk=1, votes=1, level=7, majority_only=1, **_SHORT_LOG)
+_MAJORITY = _features("machine.retries", 2, on_disk=1, votes=1, level=FLOOR_LEVEL, majority_only=1, **_SHORT_LOG)
 _CHANGES = _features("machine.crash", 8, enqueues=3, on_disk=1, snapshot_entries=60)
-_FAILOVERS = _features("process.step-down", 12, enqueues=6, level=6, snapshot_entries=60, **_SLOW_LINKS)
-_RESTORED_CHANGES = _features("cluster.restore", 1, enqueues=1, level=6, resources="keyed naked", **_SLOW_LINKS)
+_FAILOVERS = _features("process.step-down", 12, enqueues=6, level=FLOOR_LEVEL, snapshot_entries=60, **_SLOW_LINKS)
+_RESTORED_CHANGES = _features(
+    "cluster.restore", 1, enqueues=1, level=FLOOR_LEVEL, resources="keyed naked", **_SLOW_LINKS
+)
 
 RARE = {
     "votes in a joint configuration are counted among the new voters only": Focus(
@@ -108,9 +111,9 @@ RARE = {
     "a batch continues a lane after a failure": _FAILING_LANES,
     "a lane skips a command in doubt": Focus("resource.zombie", _KILLED.settings),
     "a naked attempt without a response is retried": _LOST_ANSWERS,
-    "a paused resource is sent more commands": Focus("operator.pause", {"level": 3}),
+    "a paused resource is sent more commands": Focus("operator.pause", {"level": FLOOR_LEVEL}),
     "an attempt that waited for its dispatch ignores a pause": Focus(
-        "operator.pause", {"level": 3, "resources": "keyed", "think_ms": 3000, **_SLOW_LINKS}
+        "operator.pause", {"level": FLOOR_LEVEL, "resources": "keyed", "think_ms": 3000, **_SLOW_LINKS}
     ),
     "a reloaded resource is replaced while its calls are running": Focus("operator.reload"),
     "attempts do not count against the rate": Focus("clients.burst", _RATED),
@@ -145,7 +148,7 @@ RARE = {
     "a rolled-back change keeps its commands": _CHANGES,
     "a change's commands are queued in reverse": _CHANGES,
     "a command with a used id is dropped": _CHANGES,
-    "default ids repeat after a restore": _features("cluster.restore", 1, enqueues=6, level=6),
+    "default ids repeat after a restore": _features("cluster.restore", 1, enqueues=6, level=FLOOR_LEVEL),
     "a machine's cancellation is dropped": _CHANGES,
     "a machine cancels before the restore has marked the command": _RESTORED_CHANGES,
     "a command starts while its cancellation is in the queue": _CHANGES,
@@ -179,6 +182,7 @@ RARE = {
     "a cancel relies on the most recent activations": _answers("operator.many-claims", "ledger wide", queryable=0),
     "a lagging node answers that a command is dead": _answers("operator.lagging-node"),
     "a refusal hides an earlier unknown outcome": _answers("clients.late-retry", retention_s=2),
+    "a forgotten id is taken for new": _answers("clients.late-retry", level=FORGOTTEN_IDS_LEVEL),
     "subscribers get repeated and refused proposals": _answers("clients.subscribers"),
     "proposals are not checked before the log": _answers("clients.garbage"),
     "a proposal of an unknown format in the log stops the node": Focus(hard_state="long-old-suffix"),
@@ -188,22 +192,24 @@ RARE = {
     "an entry that ends many commands creates one follow-up": _ENDINGS,
     "a dead letter that stays dead ends again": _RESTORES,
     "all endings of a command have one id": _ENDINGS,
-    "a restore renames a follow-up": _RESTORES._replace(settings={**_ON_END, "level": 8, "resources": "keyed ledger"}),
+    "a restore renames a follow-up": _RESTORES._replace(settings={**_ON_END, "resources": "keyed ledger"}),
     "the last ending has no lane": _ENDINGS,
-    "on_end_in_lane is ignored": _NEWEST_ENDINGS,
+    "on_end_in_lane is ignored": _ENDINGS,
     "the newest follow-up goes first": _ENDINGS,
     "waiting follow-ups are not in a snapshot": _RESTARTS,
     # A log or a source that goes back in time
-    "a stamp is handed out before it is committed": _features("clients.rows", level=6, **_SLOW_LINKS),
-    "a stamp is confirmed before it is stored": _features("clients.rows", level=6),
+    "a stamp is handed out before it is committed": _features("clients.rows", level=FLOOR_LEVEL, **_SLOW_LINKS),
+    "a stamp is confirmed before it is stored": _features("clients.rows", level=FLOOR_LEVEL),
     "a log that lacks unfinished commands goes on": _WRONG_DISKS,
-    "the first leader does not wait for its sources": _features("cluster.wrong-disks", 1, level=6, resources="keyed"),
+    "the first leader does not wait for its sources": _features(
+        "cluster.wrong-disks", 1, level=FLOOR_LEVEL, resources="keyed"
+    ),
     "clients write before the first comparison": _WRONG_DISKS,
     "an older log is accepted beside a fence": _WRONG_DISKS,
     "an older log sends commands of used lanes": _WRONG_DISKS,
     "an older log is not noticed": _WRONG_DISKS,
-    "a current log is taken for an older one": _features("clients.rows process.kill", 4, level=5),
-    "a restored source is not noticed": _features("source.restore", 1, level=5),
+    "a current log is taken for an older one": _features("clients.rows process.kill", 4, level=FLOOR_LEVEL),
+    "a restored source is not noticed": _features("source.restore", 1, level=FLOOR_LEVEL),
     "a row of a restored source is taken for a repeat": _OLDER_SOURCE,
     "an accepted loss frees its id": _OLDER_SOURCE,
     "a row that has come back counts as lost": _OLDER_SOURCE,
@@ -220,7 +226,9 @@ RARE = {
     "the effect of a lost row is redone": _OLDER_SOURCE,
     "a lane is redone out of order": _OLDER_SOURCE,
     "a redone success is not reported": _OLDER_SOURCE,
-    "an effect that is lost without an error is overlooked": _features("resource.restored", level=6, think_ms=300),
+    "an effect that is lost without an error is overlooked": _features(
+        "resource.restored", level=FLOOR_LEVEL, think_ms=300
+    ),
     "endings are not kept": _KEPT._replace(settings={**_KEPT.settings, "resources": "ledger", "failing": 0.3}),
     "a restore does not report the rows that it lost": _KEPT._replace(settings={**_KEPT.settings, "keep_rows": 0}),
     "kept rows are not entered": _KEPT,
@@ -228,7 +236,7 @@ RARE = {
     "kept cancellations are not repeated": _KEPT._replace(settings={**_KEPT.settings, "resources": "ledger"}),
     # Features that meet
     "a command is executed to find out whether it can be cancelled": _features(
-        "operator.pause membership.transfer", 6, level=3, queryable=0
+        "operator.pause membership.transfer", 6, level=FLOOR_LEVEL, queryable=0
     ),
     "a client sends a command before the earlier ones of its lane are committed": _features(
         "clients.pipeline", max_pending=4
@@ -240,11 +248,13 @@ RARE = {
     "cancellations wait behind other rows": _features("clients.rows", 4),
     "a cancellation is deleted without its command's row": _features("clients.rows", 4),
     "a cancelled command expires": _features("clients.rows", 4),
-    "a restored lane runs a command that it has passed": _features("cluster.restore", 1, queryable=1, level=5),
+    "a restored lane runs a command that it has passed": _features(
+        "cluster.restore", 1, queryable=1, level=FLOOR_LEVEL
+    ),
     "retries starve behind new commands": _features("resource.partly-broken", 1),
     "interrupted commands stay together": _features("process.kill-again", resources="keyed", think_ms=100),
-    "an ended command drops its cancel request": _NEWEST_ENDINGS,
-    "a redrive of many overrides a cancel request": _NEWEST_ENDINGS,
+    "an ended command drops its cancel request": _ENDINGS,
+    "a redrive of many overrides a cancel request": _ENDINGS,
     "two commands of a lane run side by side": _features("clients.rows", one_per_lane=1, resources="keyed"),
     "health hides a blocked lane": _features("process.kill-in-effect", 5, resources="naked", think_ms=300),
     "health hides an undefined effect": _features("clients.burst", 0, lacking="nodes"),

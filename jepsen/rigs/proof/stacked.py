@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from ....base.levels import MACHINES_LEVEL, STAMPS_LEVEL
 from ....base.units import SECOND
-from ....raft.core.level import SUPPORTED_LEVEL
+from ....raft.core.level import FLOOR_LEVEL, SUPPORTED_LEVEL
 from ...proof.faults import KINDS
 from ...proof.plan import Fault, Plan, to_json
 from ...proof.schedule import Focus, Scale, plan_of
@@ -42,11 +41,11 @@ PLANS = Path("build/stacked")
 def stacked_plan(seed: int) -> Plan:
     random = stream(seed, "stacked")
     (finales,) = random.choices(list(FINALES), list(FINALES.values()))
-    level = random.choice((STAMPS_LEVEL, MACHINES_LEVEL, *[SUPPORTED_LEVEL] * 6))
+    level = random.choice((FLOOR_LEVEL, FLOOR_LEVEL, *[SUPPORTED_LEVEL] * 6))
     settings = CHEAP | {
         "level": level,
         "on_end": random.choice((0, 1)),
-        "enqueues": int(random.random() < 0.25 and level >= MACHINES_LEVEL),
+        "enqueues": int(random.random() < 0.25),
         "snapshot_entries": random.choice((0, 20, 60)),
         "finales": len(finales),
     }

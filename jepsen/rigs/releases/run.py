@@ -14,7 +14,7 @@ from random import Random
 from typing import Any
 from unittest.mock import patch
 
-from ....api.proposals.envelope import Retention
+from ....api.proposals.envelope import ProposalRetention
 from ....base.units import SECOND
 from ....machines.verdicts import scans
 from ....testing.embedded.simulator import simulate
@@ -64,7 +64,7 @@ def _draw_options(chance: Random, history: History) -> dict[str, Any]:
     if not options:
         history.causes.add("whole log")
     if chance.random() < 0.3:
-        options["retention"] = Retention(ids=25)
+        options["retention"] = ProposalRetention(ids=25)
         history.causes.add("short retention")
     return options
 

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from ....base.errors import CheckFailed
+from ....base.redaction import class_in
 from . import serving, store
 from .programs import Programs
 from .serving import TOO_OLD
@@ -125,7 +126,7 @@ class Deployment(Programs):
 
     def differences(self, *nodes: str) -> int:
         """How often these nodes, by default all, have found their state wrong, or could not replay the leader's SQL."""
-        failures = [each for each in self.events("apply_failed", *nodes) if NOT_REPLAYED in each["error"]]
+        failures = [each for each in self.events("apply_failed", *nodes) if each["error"] == class_in(NOT_REPLAYED)]
         return len(self.events(GAVE_WAY, *nodes) + failures)
 
     def errors(self) -> list[str]:
@@ -133,8 +134,9 @@ class Deployment(Programs):
 
     def _is_expected(self, error: dict[str, Any]) -> bool:
         if error["event"] in ("apply_failed", "apply_raised"):
-            words = ("dozen", "gross", "UNIQUE constraint failed: index 'one'", NOT_REPLAYED)
-            return any(word in error["error"] for word in words)
+            # Only a node that has run the program logs the line that raised.
+            line = {"KeyError": "UNITS[", "IntegrityError": "INDEX one", class_in(NOT_REPLAYED): ""}.get(error["error"])
+            return line is not None and line in error.get("exception", line)
         if error["event"] == "needs_attention":
             return error["cause"] in ("abandoned", "migration-failed", "node-stalled", "overruled")
         return error["event"] in (GAVE_WAY, "applying_stalled", TOO_OLD)

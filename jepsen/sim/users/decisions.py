@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Any
 
 from ....api.many import bounds_of
 from ....base.errors import StorageError
-from ....base.levels import MANY_LEVEL, REVIVAL_LEVEL
 from ....base.units import SECOND
 from ....outbox.state.command_state import CommandState
 from ....outbox.state.listing import Filter, scan
@@ -31,7 +30,7 @@ RESOLVE_AFTER_NS = 60 * SECOND
 """When a command has been in doubt for this long in cluster time, the leader has given up querying its resource."""
 
 MANY_SHARE = 0.3
-"""The share of the requests that are about several commands, from feature level 8."""
+"""The share of the requests that are about several commands."""
 
 Request = tuple[str, dict[str, Any]]
 """An operator's request: a method name, and its parameters other than the operation id."""
@@ -67,7 +66,7 @@ class Decisions:
         leader = self._world.leader()
         if leader is None or self.client.job is not None:
             return
-        if leader.machine.level >= REVIVAL_LEVEL and (failed := recent_failures(leader)) and self._random() < 0.25:
+        if (failed := recent_failures(leader)) and self._random() < 0.25:
             operation_id = failed[int(self._random() * len(failed))].operation_id
             method, parameters = self._redrive_or_cancel()
             self.client.call(method, id=operation_id, timeout_s=3.0, **parameters)
@@ -76,7 +75,7 @@ class Decisions:
         if not operations:
             return
         chosen = operations[int(self._random() * len(operations))]
-        if leader.machine.level >= MANY_LEVEL and len(operations) > 1 and self._many_random() < MANY_SHARE:
+        if len(operations) > 1 and self._many_random() < MANY_SHARE:
             self._act_on_many(leader, chosen, operations, cancels)
         else:
             self.act_on(leader, chosen, cancels)

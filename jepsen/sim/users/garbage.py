@@ -53,7 +53,7 @@ def submission(random: Random) -> bytes:
 
 def proposal(random: Random) -> bytes:
     """A proposal for an embedded state machine with a damaged header, command or retention."""
-    limits = envelope.Retention(*(random.choice((-1, 0, 1 << 62)) for _ in range(3)))
+    limits = envelope.ProposalRetention(*(random.choice((-1, 0, 1 << 62)) for _ in range(3)))
     command = random.choice((b"\xa1x", b"", b"\xc1", b"\x01", b"\xa1\xff", b"\x91" * 2000))
     data = envelope.encode_envelope(envelope.Envelope(f"garbage-{random.getrandbits(32)}", limits, command))
     return damaged(data, random) if random.random() < 0.6 else data

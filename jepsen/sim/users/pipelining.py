@@ -21,6 +21,7 @@ from ....outbox.state.codec import Command, encode
 from ....testing.virtual.clock import SimClock
 from ....testing.virtual.loop import SimLoop
 from ....testing.virtual.sockets import Socket
+from ....transport.door import Door
 from ....transport.listener import ClientConnection, ClientListener
 from ..node import CLUSTER_ID, client_address, node_at
 from ..streams import stream
@@ -85,7 +86,8 @@ class PipeliningClient(SimLoop):
         node = self._world.hosts[node_at(host)].node
         if node is None:
             raise ConnectionRefusedError
-        listener = ClientListener(client_address(node.name), node.service, node.identity)
+        door = Door(insecure=True)  # No kernel knows these sockets.
+        listener = ClientListener(client_address(node.name), node.service, node.identity, door=door)
         listener.entered = lambda connection: None  # type: ignore[method-assign]  # The port needs no limits or timers.
         latency_ns, process = partial(self.between, 0, LATENCY_MAX_NS), node.process
         asyncio._set_running_loop(process.loop)

@@ -41,15 +41,15 @@ class Home(NamedTuple):
 class Bookmark(NamedTuple):
     home: Home
     after: int
-    """The position's index before this batch. In the bookmark of a restored snapshot, it equals the new one."""
+    """The index of the position before this batch. For a restored snapshot it equals ``position.index``."""
     position: Position
     version: int
     results: dict[int, Executed]
-    """By log index, for the commands that have an id, or had no effect."""
+    """The outcomes by log index, but only of commands that have an id or had no effect."""
     enqueued: dict[int, Sequence[Enqueued]] | None = None
     """By log index, what the batch has enqueued. A replay has to give that to the outbox again."""
     marks: Marks | None = None
-    """From feature level 7. With them, this node casts the same votes after a restart."""
+    """The marks let this node cast the same votes after a restart. They exist from feature level 7."""
     build: str = ""
 
 
@@ -78,7 +78,7 @@ def check_belongs(name: str, newest: Bookmark, home: Home, last_index: int) -> N
     is_same_directory = theirs.instance_id == home.instance_id
     if theirs.cluster_id != home.cluster_id:
         why = f"belongs to cluster {theirs.cluster_id!r}, and this node to {home.cluster_id!r}"
-    # A forced recovery raises a directory's incarnation, but keeps all of its entries.
+    # A forced recovery raises the incarnation but keeps all entries, so the same directory's state still fits.
     elif theirs.incarnation > home.incarnation or (theirs.incarnation < home.incarnation and not is_same_directory):
         why = f"belongs to incarnation {theirs.incarnation}, and this node to incarnation {home.incarnation}"
     elif not is_same_directory:

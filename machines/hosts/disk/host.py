@@ -62,7 +62,7 @@ class DiskHost:
 
     @property
     def snapshot_bytes(self) -> int:
-        """Each snapshot writes all ids and their results again."""
+        """The size of the ids and their results, which every snapshot has to write again."""
         return self.applier.ids.size_bytes
 
     @property
@@ -200,7 +200,7 @@ class DiskHost:
         return self.state.stored
 
     def install(self, snapshot: Snapshot | None, done: Callable[[str], None], *, is_wrong: bool) -> None:
-        """That snapshot is durable, so a crash only repeats this."""
+        """Install the snapshot on the machine's thread. It is durable, so after a crash the start repeats this."""
         adopted, self._adopted = self._adopted, (None, Ids())
 
         def install() -> str:
@@ -219,12 +219,12 @@ class DiskHost:
         return f"the state of {state.name} is {how}"
 
     def _empty_inbox(self) -> None:
-        """The files must be durable, or have just been opened."""
+        """Delete a copy that the files have caught up with. Call this only if they are durable or just opened."""
         if self.state.inbox is not None:
             self.state.inbox.discard_up_to(self.state.stored.index)
 
     def rewind(self, snapshot: Snapshot | None, done: Callable[[str], None]) -> None:
-        """A copy stays in the inbox, because a newer snapshot may rely on it until the files are synced."""
+        """Go back to the snapshot. The inbox keeps its copy, which a newer snapshot may need until the next sync."""
         last_index = self._site.loop.raft.log.last_index
 
         def rewind() -> str:

@@ -1,4 +1,4 @@
-"""What a machine on disk can offer so that a copy needs its room only once. ``intake`` gives the order of the steps."""
+"""An inbox lets a machine on disk receive a copy without storing it twice. ``intake`` orders the steps."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ class Inbox(Protocol):
     """The position of the copy that this process has sealed, while it waits to be installed; otherwise 0."""
 
     def space(self) -> StateSpace:
-        """Raises :class:`OSError`."""
+        """Measure the space for the machine's files. Raises :class:`OSError`."""
 
     def begin(self) -> None: ...
 

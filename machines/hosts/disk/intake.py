@@ -31,7 +31,7 @@ REFUSAL_NS = 10 * SECOND
 
 
 class Intake:
-    """Used on the snapshots' thread. Any thread may read ``refusal``."""
+    """Admits copies on the snapshots' thread. Any thread may read ``refusal``."""
 
     def __init__(self, state: DiskState[Any, Any], room: Room, now: Callable[[], int]) -> None:
         self._state, self._inbox = state, state.inbox
@@ -64,7 +64,7 @@ class Intake:
 
 
 class _Arrival:
-    """The ``Diversion`` of one snapshot."""
+    """Diverts the machine's files from one arriving snapshot to the inbox (a ``Diversion``)."""
 
     def __init__(self, inbox: Inbox, state: DiskState[Any, Any], require: Callable[[int], None]) -> None:
         self._inbox = inbox
@@ -76,14 +76,14 @@ class _Arrival:
         """The head, if the machine's files follow it."""
 
     def pass_on(self, data: bytes, left: int) -> bytes:
-        if self._head is not None:  # The log grows meanwhile, and a full disk would stop the node.
+        if self._head is not None:  # Check again, because the log grows meanwhile and could fill the disk.
             self._require(len(data) + left)
         return self._rewriter.feed(data)
 
     def _rewrite(self, chunk: bytes) -> bytes | None:
         self._chunks += 1
         if self._chunks == 1 and chunk.startswith(SNAPSHOT_MAGIC):
-            with suppress(StorageCorrupt, StorageFormatUnknown):  # Decoding the stored snapshot reports these.
+            with suppress(StorageCorrupt, StorageFormatUnknown):  # Decoding will report these errors later.
                 if (head := decode_head(chunk)).disk is not None and head.disk.whole:
                     self._head = head
                     self._inbox.begin()

@@ -31,7 +31,7 @@ THREADS_MAX = 4
 GROUP_S = 0.02
 """After this time the loop takes a thread's finished and unbegun queries, so that a slow one does not hold them up."""
 ORPHANS_MAX = 12
-"""Queries without a caller do not count among ``THREADS_MAX``. With this many, no further query begins."""
+"""The most queries that may run on without a caller before no new one begins. ``THREADS_MAX`` leaves them out."""
 STUCK_S = 5.0
 """A query is reported if it runs on for this long without its caller."""
 
@@ -50,7 +50,7 @@ class _Group:
         self.lent: tuple[Any, int] | None = None
         """The view and the id of the thread, while queries run."""
         self.share = ExitStack()
-        """Keeps the machine from being replaced or closed."""
+        """Holds the shared lock that keeps the machine from being replaced or closed."""
         self.orphaned_at: float | None = None
         self.stuck = ""
 
@@ -114,7 +114,7 @@ class DiskReads:
 
     def ask(self, query: Query) -> None:
         """Answer from a state that is at least as new as the applied one, or with NotLeader if there is none."""
-        if query.function is no_query:  # It needs no thread, so no query can hold up a backup.
+        if query.function is no_query:  # This needs no thread, so slow queries cannot hold up a backup.
             if not query.answer.done():
                 query.answer.set_result((None, self._loop.applier.last_applied, None))
             return
@@ -146,7 +146,7 @@ class DiskReads:
     def _read(self, group: _Group, applied_index: int) -> None:
         with_index = any(query.with_index for query in group.queries)
         with self._state.view(group.share, with_index=with_index) as (view, stored_index):
-            # The entries between the position and the applied index did not reach the machine.
+            # Entries between these two indexes did not change the machine, so the view is valid at the later one.
             index = max(stored_index, applied_index)
             group.lent = view, threading.get_ident()
             for query in group.begin_each():
@@ -154,9 +154,9 @@ class DiskReads:
                     group.answers.append((None if query.answer.done() else query.function(view), index, None))
                 except BaseException as raised:  # This fails only the read.
                     error = self._for_caller(raised)
-                    # The caller may not tell an operator. But an interrupt can look like anything.
+                    # Log it, since the caller may tell no operator. An interrupted query's error proves nothing.
                     if isinstance(error, StorageError) and group.orphaned_at is None:
-                        _LOG.error("query_storage_failed", error=error.message, next_step=error.next_step)
+                        _LOG.error("query_storage_failed", error=error, next_step=error.next_step)
                     group.answers.append((None, index, error))
             with group.lock:
                 group.lent = None
@@ -180,7 +180,7 @@ class DiskReads:
         self._dispatch(THREADS_MAX)
 
     def _interrupt(self, group: _Group) -> None:
-        """This is repeated, because a library may lose an interrupt that comes between two statements."""
+        """Interrupt a query whose caller has gone. This is repeated, since a library may lose an interrupt."""
         now = self._loop.event_loop.time()
         if group.orphaned_at is None:
             group.orphaned_at = now

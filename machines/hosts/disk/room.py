@@ -21,20 +21,20 @@ from .sharing import StateCopy
 T = TypeVar("T")
 
 SHARE = 1 / 3
-"""Of the free room. Emptying a WAL can take as much again, because the database grows before the WAL shrinks."""
+"""The part of the free room that may be used. Emptying the WAL can take as much again, as the database grows first."""
 FLOOR_BYTES = 256 << 20
-"""If the size of a machine's files is not known, whatever is written may take all room but this, or else the share."""
+"""If a machine's file sizes are unknown, writes may use all free room except this, and at least the share."""
 UNPACED_SHARE = 1 / 4
-"""So much of that share is used before any batch waits."""
+"""Batches are not slowed down until this part of the share is used."""
 LASTS_NS = 30 * SECOND
 """Batches are paced so that the rest of the share would last this long, or as long as the copy has taken so far."""
 STORED_SHARE = 2 / 3
-"""A copy that has to be stored may take so much of the free room."""
+"""A copy that has to be stored may take at most this part of the free room."""
 _UNKNOWN = 1 << 62
 
 
 class Room:
-    """Used on the machine's thread, except where a method says otherwise."""
+    """Measures free room and paces batches. It runs on the machine's thread, unless a method says otherwise."""
 
     def __init__(self, site: Site, inbox: Inbox | None, file_bytes: Callable[[], Mapping[str, int]]) -> None:
         self.log_bytes = _UNKNOWN
@@ -46,7 +46,7 @@ class Room:
         self._free_at_start: list[int] = []
         self._began_at = self._own_at_start = self._pause_ns = 0
         self._used = 0.0
-        """The most that has been used of the share, from 0 to 1."""
+        """The largest part of the share that has been in use, from 0 to 1."""
 
     def free_bytes(self) -> list[int]:
         """On any thread, the room for the data directory, and for the machine's files if their place is known."""
@@ -58,7 +58,7 @@ class Room:
         return free
 
     def watch(self, copy: StateCopy) -> None:
-        """Snapshots that overlap have one share between them."""
+        """Pace the batches while ``copy`` is open. Copies that overlap have one share between them."""
         self._copies = [each for each in self._copies if each.is_open]
         if not self._copies:
             self._free_at_start, self._began_at, self._used = self.free_bytes(), self._loop.now(), 0
@@ -107,7 +107,7 @@ class Room:
         lost = max(free_at_start - free, 0)
         if own_bytes is None:
             return lost / max(SHARE * free_at_start, free_at_start - FLOOR_BYTES, 1)
-        # What others write, such as the file of a backup, is not held by the snapshot. It only leaves less to share.
+        # Count only our own growth as used. What others write, such as a backup, just makes the share smaller.
         held = min(lost, max(own_bytes - self._own_at_start, 0))
         return held / max(SHARE * (free + held), 1)
 
@@ -128,5 +128,5 @@ class Room:
         if not self._copies or not UNPACED_SHARE < used < 1:
             return 0
         lasts_ns = max(LASTS_NS, self._loop.now() - self._began_at)
-        # A longer pause would count as a machine that lags.
+        # Limit the pause, because a longer one would make the machine count as lagging.
         return min(int(lasts_ns * (used - before) / (1 - used)), self._loop.raft.options.election_timeout // 2)

@@ -83,7 +83,7 @@ class StateCopy(Iterator[bytes]):
                 raise self._failed(error) from error
 
     def close(self, reason: SnapshotFailed | None = None) -> None:
-        """A further read raises ``reason``."""
+        """Close the snapshot, so that any further read raises ``reason``."""
         with self._reading:
             self._chunks, self._ending = None, self._ending or reason
             try:

@@ -127,7 +127,7 @@ class DiskState(Generic[C, R]):
             self.stored = newest.position
 
     def reopen(self, last_index: int, snapshot_position: Position) -> None:
-        """Closing rolls the batch back."""
+        """Close the machine, which rolls back the open batch, and open it again."""
         self.close()
         self.position = self.stored = Position()
         self.applier.continue_from(None, Ids())
@@ -142,7 +142,7 @@ class DiskState(Generic[C, R]):
             self.notice(error)
 
     def notice(self, error: BaseException) -> None:
-        """Any thread may call this with any error of the machine."""
+        """Record the error if it means that the files are damaged. Any thread may call this."""
         if isinstance(error, StateDamaged) and self.damage is None:
             self.damage = error
             self._machine._mark_damaged()
@@ -156,7 +156,7 @@ class DiskState(Generic[C, R]):
     def adopt(
         self, head: Head | None, ids: Ids, read: Callable[[Callable[[Iterator[bytes]], None]], None], is_wrong: bool
     ) -> bool:
-        """Go on from a snapshot, and ``read`` it if the files are behind it or wrong. False if they stay so."""
+        """Go on from a snapshot, and ``read`` it if the files are behind or wrong. False means a copy is needed."""
         is_wrong |= self.damage is not None
         if head is None or head.disk is None:
             return not is_wrong
@@ -165,11 +165,11 @@ class DiskState(Generic[C, R]):
         bookmark = self.bookmark_of(head)
         has_copy = self.inbox is not None and self.inbox.holds(bookmark)
         may_be_received = has_copy or (whole and self.inbox is None)
-        # The snapshot may stand for verdicts against these files, which this node will now never read.
+        # The snapshot may cover verdicts against these files that this node will never read, so replace them too.
         is_wrong |= may_be_received and self.stored == self.position and self.applier.program.votes
         if self.stored.index >= self.position.index and not is_wrong:
             self._check_entry(self.position)
-            if has_copy:  # The snapshot relies on that copy until the files are durable.
+            if has_copy:  # Sync, because the snapshot relies on the inbox's copy until the files are durable.
                 patiently(self._machine.sync)
             return True
 
@@ -192,7 +192,7 @@ class DiskState(Generic[C, R]):
         return True
 
     def refuse_copy(self, error: StorageCorrupt) -> None:
-        """On any thread. The node needed that copy, so it lacks its state until it has a sound one, and says why."""
+        """Count a damaged copy as damage, so that the node waits for a sound one. Any thread may call this."""
         _LOG.error("copy_refused", reason=error.message)
         self.damage = error
 
@@ -297,7 +297,7 @@ class DiskState(Generic[C, R]):
                 batch.marks[index] = NOT_EXECUTED
             return result
         self._last, is_applied = entry, executed[0] == APPLIED or has_effect(executed)
-        if applier.had_id or not is_applied:  # Nobody can ask for the result of a command without an id.
+        if applier.had_id or not is_applied:  # Other results are not stored, since nobody can ask for them.
             self._executed[index] = executed
         if self._comparing is not None:
             batch.marks[index] = mark_of(is_applied, self._comparing._written(), executed[1], applier.enqueued)
@@ -318,7 +318,7 @@ class DiskState(Generic[C, R]):
         return result
 
     def _scan(self, batch: Batch, entry: Entry) -> None:
-        """Files that are ahead no longer have the rows of that entry."""
+        """Hash the scan's slice, unless the files are ahead of its entry and so may hold other rows by now."""
         scan = self.applier.orders.scans.get(entry.index)
         if scan and self._comparing is not None and entry.index > self.stored.index:
             hashed, cursor = self._comparing._scan(scan.table, scan.after)
@@ -331,7 +331,7 @@ class DiskState(Generic[C, R]):
                 patiently(partial(self._engine._verify, lambda: self.closing or ends()))
 
     def _commit(self, snapshot_index: int, batch: Batch) -> None:
-        if self.closing:  # The directory may have a new node by now.
+        if self.closing:  # Do not commit, because a new node may be using the directory by now.
             raise Closing
         if (last := self._last) is None:
             return

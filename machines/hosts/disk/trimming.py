@@ -42,7 +42,7 @@ class Trimmer(LoopObserver):
             loop.feed(TakeSnapshot(now))
         if snapshots_in_transfer(raft) or raft.snapshot is None:
             return
-        # A copy stays in the inbox if the log has made it needless. A snapshot syncs the machine, and then deletes it.
+        # If the log has overtaken the inbox's copy, take a snapshot, which syncs the machine and deletes that copy.
         if is_whole or (state.inbox is not None and 0 < state.inbox.sealed_index <= state.stored.index):
             loop.feed(TakeSnapshot(now, again=True))
         elif self._may_have_whole or 0 < self._arriving_index < raft.snapshot.last_index:

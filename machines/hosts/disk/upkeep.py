@@ -10,6 +10,7 @@ from functools import partial
 from typing import Any
 
 from ....base.logs import get_logger
+from ....base.redaction import redacted
 from ....base.units import SECOND
 from ....outbox.health.facts import Rewrite
 from ....raft.node.loop import RaftLoop
@@ -22,7 +23,7 @@ _LOG = get_logger("fencepost.embedding")
 
 LOOK_EVERY_NS = SECOND
 ERASE_EVERY_NS = 60 * SECOND
-"""How often the WAL is emptied. Until then, it and the main file hold rows that were deleted."""
+"""How often the WAL is emptied. Until then, deleted rows can still be read from it and from the main file."""
 QUERIES_WAIT_S = 30.0
 """How long a rewritten file waits for the queries that still read the old one. Then it is discarded."""
 
@@ -35,7 +36,6 @@ class Upkeep(LoopObserver):
         loop: RaftLoop,
         run: Callable[[Callable[[], bool], Callable[[bool], None]], None],
     ) -> None:
-        """``run`` queues a job for the machine's thread."""
         self._machine, self._state, self._loop, self._run = engine, state, loop, run
         self._look_at, self._erase_at = loop.now() + LOOK_EVERY_NS, loop.now() + ERASE_EVERY_NS
         self._is_queued = False
@@ -51,7 +51,7 @@ class Upkeep(LoopObserver):
         self._run(partial(self._work, self._loop.applier.cluster.machine.shrink_index, erases), self._ended)
 
     def _ended(self, has_more: bool) -> None:
-        """The next step queues behind the batch that has arrived meanwhile."""
+        """Ask for the next step at once if there is one. It queues behind any batch that has arrived meanwhile."""
         self._is_queued = False
         if has_more:
             self._look_at = 0
@@ -71,7 +71,7 @@ class Upkeep(LoopObserver):
             return False
 
     def _rewrite_if_due(self, index: int) -> None:
-        """After a failure, the next start or the next request tries again."""
+        """Rewrite the file if the log asks for it. A failed rewrite waits for the next start or request."""
         file, last = self._machine._file(), self.rewrite if self.rewrite and self.rewrite.index == index else None
         if file.rewritten_at >= index:
             self.rewrite = last if last and last.state == "done" else Rewrite(index, "done", 0, file.size_bytes)
@@ -88,10 +88,10 @@ class Upkeep(LoopObserver):
         try:
             self._machine._rewrite(index, lambda: state.closing, partial(state.without_queries, QUERIES_WAIT_S))
         except NotRewritten as error:
-            self.rewrite = Rewrite(index, "failed", before, before, str(error))
+            self.rewrite = Rewrite(index, "failed", before, before, redacted(error))
             if not state.closing:
                 remedy = "remove the cause, then:  fencepost machine shrink"
-                _LOG.warning("shrink_failed", index=index, error=str(error), next_step=remedy)
+                _LOG.warning("shrink_failed", index=index, error=error, next_step=remedy)
         else:
             self.rewrite = Rewrite(index, "done", before, self._machine._file().size_bytes)
             _LOG.info("shrink_finished", index=index, bytes=self.rewrite.after_bytes)

@@ -28,7 +28,7 @@ class Capture:
     """Computes the fingerprint of a snapshot."""
 
     needs_loop = False
-    """Whether the chunks could not be read on a thread, but on the node's loop."""
+    """Whether reading the chunks failed on a thread, and worked only on the node's loop."""
 
     def __init__(self) -> None:
         self._hash = hashlib.sha256()
@@ -94,7 +94,7 @@ class SavedState(Capture):
 
     def read(self, chunks: Iterable[bytes]) -> Fingerprint:
         fingerprint = super().read(chunks)
-        self._file.flush()  # A forked child would write the buffer a second time.
+        self._file.flush()  # Flush now, or a forked child would write the buffer a second time.
         return fingerprint
 
     def chunks(self) -> Iterator[bytes]:
@@ -103,7 +103,7 @@ class SavedState(Capture):
             yield self._file.read(int.from_bytes(length))
 
     def close(self) -> None:
-        with suppress(OSError):  # The disk is full.
+        with suppress(OSError):  # Closing flushes, which fails on a full disk.
             self._file.close()
 
 

@@ -20,7 +20,7 @@ from ..interface import Answer, Clearance, Query, Site
 from .state import EmbeddedMachine, Prepared
 
 STRIDE_ENTRIES = 16
-"""A batch looks at the time after this many entries. A look costs about as much as a simple command."""
+"""A batch reads the clock only after this many entries, because that costs about as much as a simple command."""
 
 
 class MemoryHost:

@@ -24,13 +24,13 @@ _COLLECTIONS: tuple[Any, ...] = (dict, list, tuple, set, frozenset, deque)
 
 def prepare_state(machine: PreparingMachine, chunks: Iterator[bytes]) -> Callable[[], Any]:
     """Decode on any thread. The result is called on the node's loop, and returns what ``adopt`` takes."""
-    if not _connections_in(machine):  # Such a machine reads its chunks one by one, so they are never all in memory.
+    if not _connections_in(machine):  # Without connections there is no second attempt, so the chunks need not be kept.
         state = machine.prepare(chunks)
         return lambda: state
     kept = list(chunks)
     try:
         state = machine.prepare(iter(kept))
-    except Exception:  # A library may have wrapped the error. If the thread is not its cause, it is raised again.
+    except Exception:  # The wrong thread may be the cause, so try again on the loop, where any other error recurs.
         return lambda: machine.prepare(iter(kept))
     return lambda: state if all(map(_works_here, _connections_in(state))) else machine.prepare(iter(kept))
 
@@ -42,7 +42,7 @@ def _connections_in(root: object) -> list[sqlite3.Connection]:
         kind = type(each)  # Unlike isinstance, this does not make a lazy proxy load its object.
         if issubclass(kind, type | ModuleType | FunctionType):  # These lead to the whole program.
             continue
-        # The length of a subclass may be a query, which would fail on this thread.
+        # Ask the base class for the length, because a subclass may run a query, which would fail on this thread.
         if any(issubclass(kind, base) and base.__len__(each) > ITEMS_MAX for base in _COLLECTIONS):
             continue
         for part in gc.get_referents(each)[: OBJECTS_MAX - len(found)]:

@@ -34,7 +34,7 @@ class EmbeddedMachine(ProposalApplier[C, R]):
     has_snapshot = False
     """Whether a snapshot of the application's state was captured or adopted, from which the next start will begin."""
     reads_at_once = False
-    """Whether the application's chunks can be read only on the node's loop, as those of a ``sqlite3`` cursor."""
+    """Whether the chunks must be read at once on the node's loop, as those of a ``sqlite3`` cursor must."""
     intercept: Callable[[Entry], bytes] | None = None
     """Called instead of :meth:`apply`, until a snapshot replaces the state."""
 
@@ -43,7 +43,7 @@ class EmbeddedMachine(ProposalApplier[C, R]):
     ) -> None:
         super().__init__(machine, commands, results, policy)
         self._undone: list[int] = []
-        """As ``Head.undone``."""
+        """The rejected and abandoned entries, in the form of ``Head.undone``."""
 
     def _note_undone(self, index: int) -> None:
         self._undone += [index] if self._undone else [0, index]
@@ -51,7 +51,7 @@ class EmbeddedMachine(ProposalApplier[C, R]):
     def was_applied(self, index: int, envelope: Envelope) -> bool | None:
         if (tracked := self._was_tracked_as_applied(index)) is not None or isinstance(envelope, Delivery):
             return tracked
-        # This node has the entry from a snapshot, so only what that holds can tell.
+        # A snapshot has covered this entry, so the answer must come from what that snapshot holds.
         if index in self._undone[1:] or (index in self.skip_entries and index not in self.orders.premature):
             return False
         if self._undone and index < self._undone[0]:
@@ -100,7 +100,7 @@ class EmbeddedMachine(ProposalApplier[C, R]):
         size = 0
         for chunk in chunks:
             size += len(chunk)
-            self.snapshot_bytes = max(self.snapshot_bytes, size)  # A reader need not ask beyond the last chunk.
+            self.snapshot_bytes = max(self.snapshot_bytes, size)  # A reader may never run this loop to its end.
             yield chunk
         self.snapshot_bytes = size
 

@@ -22,7 +22,7 @@ class Dialect(SQLiteDialect_pysqlite):
     execution_ctx_cls = ExecutionContext
 
     def on_connect(self) -> Any:
-        """Every connection already has the functions that SQLAlchemy would add."""
+        """Add no functions, because every connection already has those that SQLAlchemy would add."""
 
     def get_isolation_level(self, dbapi_connection: Any) -> Any:
         return "SERIALIZABLE"
@@ -48,8 +48,8 @@ class Dialect(SQLiteDialect_pysqlite):
         cursor.execute(statement, parameters)
 
     def do_executemany(self, cursor: Any, statement: str, parameters: Any, context: Any = None) -> None:
-        # A flush takes these rows from a set of objects, so each node would give them other rowids, or fire their
-        # triggers in another order.
+        # A flush takes these rows from a set, so sort them. Otherwise each node would give them other rowids, or fire
+        # their triggers in another order.
         writes = context.isinsert or context.isupdate or context.isdelete
         if writes and context.compiled.statement.table in context.root_connection.connection.associations:
             parameters = sorted(parameters, key=_order)
@@ -73,7 +73,7 @@ def _order(row: tuple[Any, ...]) -> list[tuple[str, Any]]:
 
 
 def _order_indexes(table: Table, connection: Any, **options: Any) -> None:
-    """They are in a set too. The order of their creation decides between query plans that cost the same."""
+    """Sort the table's set of indexes, because their order of creation decides between equally cheap query plans."""
     if isinstance(connection.dialect, Dialect):
         table.indexes = OrderedSet(sorted(table.indexes, key=lambda index: str(index.name)))
 

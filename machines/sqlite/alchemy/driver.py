@@ -21,7 +21,7 @@ class Driver:
         self.associations: Collection[object] = ()
         """The tables of the many-to-many relationships that are being flushed."""
         self.is_connected = False
-        """The first connect of a process ends with a rollback, which would close the command's other cursors."""
+        """Rollbacks are ignored until this is set, or the one in the first connect would close other cursors."""
         self._savepoints: dict[str, Savepoint] = {}
         self.savepoint(_OUTERMOST)
 
@@ -37,7 +37,7 @@ class Driver:
             self.rollback_to(_OUTERMOST)
 
     def close(self) -> None:
-        """The connection is only lent."""
+        """Do nothing, because the connection is only lent."""
 
     def savepoint(self, name: str) -> None:
         self._savepoints[name] = self.db.savepoint(name)
@@ -46,7 +46,7 @@ class Driver:
         self.db.release(self._savepoints.pop(name))
 
     def rollback_to(self, name: str) -> None:
-        for cursor in list(self.unread) if self.db.is_lent else ():  # A rollback ends their statements.
+        for cursor in list(self.unread) if self.db.is_lent else ():  # Read them now, before the rollback ends them.
             cursor.read_ahead()
         self.db.roll_back(self._savepoints[name])
 
@@ -61,7 +61,7 @@ class _Cursor:
         self._rows = self._cursor.execute(sql, parameters)
         if self._cursor.description is not None:
             self._driver.unread[self] = None
-            # SQLite has no savepoints while a statement writes.
+            # Finish the statement now, because SQLite allows no savepoint while one is still writing.
             if not sql.startswith("SELECT") and has_word(sql, "RETURNING"):
                 self.read_ahead()
         return self

@@ -41,7 +41,7 @@ def with_session(function: Callable[Concatenate[Session, P], R]) -> Callable[Con
     def call(db: sqlite3.Connection, /, *arguments: P.args, **named: P.kwargs) -> R:
         return sessions.run(db, lambda session: function(session, *arguments, **named))
 
-    # The codecs come from the annotations, and the build from the source and the library.
+    # Copy the annotations for the codecs, and name the function and the library for the hash of the build.
     update_wrapper(call, _function_of(function))
     vars(call).update(__signature__=inspect.signature(function), _library=sessions.LIBRARY)
     return call

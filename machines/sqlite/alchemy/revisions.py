@@ -1,4 +1,4 @@
-"""Runs Alembic's revisions on the connection of a migration. The project's ``env.py`` would open a file of its own."""
+"""Runs Alembic's revisions on a migration's connection, without ``env.py``, which would open its own file."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from .driver import Driver
 
 _URL = "sqlite+fencepost_revision://"
 _LOCKS: dict[str, threading.Lock] = {}
-"""``alembic.op`` is global, and a process can run several nodes. The lock is made late, after any patch of gevent."""
+"""Nodes in one process take turns with the global ``alembic.op``. The lock is made late, so gevent can patch it."""
 _LOADED = WeakValueDictionary[object, ScriptDirectory]()
 _BEGINS = re.compile(r"\s*(INSERT|UPDATE|DELETE|REPLACE)\b", re.IGNORECASE)
 

@@ -66,23 +66,23 @@ def _run(db: Connection, function: Callable[[Session], R]) -> R:
         session = _WritingSession(connection, driver) if isinstance(db, Writer) else Session(connection)
         try:
             result = function(session)
-            session.expire_on_commit = False  # The result may be one of its objects.
+            session.expire_on_commit = False  # The result may be one of its objects, and must stay readable.
             session.commit()
         finally:
-            driver.unread.clear()  # Nobody will read them, so a rollback need not.
+            driver.unread.clear()  # Nobody will read these cursors, so a rollback need not save their rows.
             session.close()
     driver.release()
     return result
 
 
 class _WritingSession(Session):
-    """SQLAlchemy tells the driver of a transaction only once it has a statement, but it may also have enqueued."""
+    """Connects as a transaction begins, so that a rollback also undoes what was enqueued before any statement."""
 
     def __init__(self, connection: sqlalchemy.Connection, driver: Driver) -> None:
         super().__init__(connection)
         self.driver = driver
         self.held: dict[int, object] = {}
-        """Otherwise the garbage collector would decide whether an object is loaded again, and so what it shows."""
+        """Keeps loaded objects alive, or the garbage collector would decide which of them show reloaded values."""
 
     def begin(self, nested: bool = False) -> SessionTransaction:
         if not self.in_transaction():
@@ -94,7 +94,7 @@ class _WritingSession(Session):
     def commit(self) -> None:
         self.connection()
         super().commit()
-        self.held.clear()  # They have expired.
+        self.held.clear()  # The commit has expired them, so they are reloaded in any case.
 
     def rollback(self) -> None:
         super().rollback()
@@ -118,7 +118,7 @@ def _order_flush(session: _WritingSession, work: UOWTransaction, *unused: object
 
 
 def _flush_in_order(work: Any) -> None:
-    """If a table refers to itself, SQLAlchemy runs the steps that are ready in the order of their addresses."""
+    """Flush in a fixed order. For a table that refers to itself, SQLAlchemy's order depends on memory addresses."""
     steps = sorted(work._generate_actions(), key=lambda step: (step.sort_key, getattr(step, "isdelete", False)))
     # Only now does the flush know all its objects, such as the orphans that it deletes.
     work.session.driver.associations = {each.secondary for mapper in work.mappers for each in mapper.relationships}

@@ -38,7 +38,7 @@ def that_matter(db: PlainDatabase) -> Iterator[tuple[str, str]]:
         effect = f"no trigger fires itself, and REPLACE fires no DELETE trigger, which can affect {_listed(triggers)}"
         yield _advice("recursive_triggers", effect, "turned this on")
 
-    # With this pragma, SQLite allows no LIKE in an index.
+    # SQLite allows no LIKE in an index under this pragma, so a database with such an index cannot have used it.
     if (users := having(("table", "view", "trigger"), "LIKE")) and not having(("index",), "LIKE"):
         yield _advice(LIKE, f"LIKE ignores case in {_listed(users)}", "turned this on")
 

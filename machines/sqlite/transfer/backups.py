@@ -13,6 +13,7 @@ from typing import TypeVar
 from ....api.proposals.envelope import SNAPSHOT_MAGIC
 from ....base.errors import NotFound, SnapshotExists, StorageError
 from ....base.fsync import fsync
+from ....base.private_files import FILE_MODE
 from ....raft.core.entry import EntryKind
 from ....raft.node.apply.cluster import ClusterMachine
 from ....raft.node.snapshot_format import decode_snapshot, skip
@@ -54,10 +55,10 @@ def _read_database(disk: Disk, file: BackupFile, use: Callable[[bytes, Iterator[
 
 
 def _looks_ours(start: bytes) -> bool:
-    """Below feature level 7, a backup does not name its kind of machine. Damage must not make it pass for another."""
+    """Whether this is a SqliteMachine's file, even a damaged one. Below feature level 7, a backup does not say."""
     if start[68:72] == APPLICATION_ID.to_bytes(4) or f"CREATE TABLE {OWN_PREFIX}_bookmarks".encode() in start:
         return True
-    # The first page is lost, and the next is one of a table.
+    # It also counts as ours if the first page is all zeros, and the second belongs to a table.
     return not any(start[:_PAGE_BYTES]) and start[_PAGE_BYTES : _PAGE_BYTES + 1] in (b"\x05", b"\x0d")
 
 
@@ -145,10 +146,10 @@ def export(copy: Path, file: BackupFile, target: Path, on_connect: OnConnect | N
             _undamaged(file, Integrity(db.rebuild(found.stale)))
             db.compact_into(draft, "NONE")
         with draft.open("rb+") as made:
-            os.fchmod(made.fileno(), target.stat().st_mode & 0o777 if target.exists() else 0o640)
+            os.fchmod(made.fileno(), target.stat().st_mode & 0o777 if target.exists() else FILE_MODE)
             disk.set_owner(made.fileno(), target)
             fsync(made.fileno())
-        check_target(target, overwrite=overwrite)  # It may have been created in the meantime.
+        check_target(target, overwrite=overwrite)  # Check again, since it may have appeared meanwhile.
         draft.replace(target)
         disk.sync_directory(target.parent)
     return notes

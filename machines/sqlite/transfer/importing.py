@@ -51,7 +51,7 @@ class Import:
             self.size_bytes = self._source.stat().st_size
             with closing(PlainDatabase(self._source, on_connect)) as db:
                 checked = check_integrity(db, header_of(self._source))
-                original.check_unchanged()  # A write would look like damage.
+                original.check_unchanged()  # Check this first, because a concurrent write would look like damage.
                 if checked.damage:
                     raise original.damaged(checked.damage)
                 found = survey(db, on_connect, pragmas)
@@ -94,7 +94,7 @@ class Import:
         db.execute(add_version, (1, fingerprint_with(self.schema, self.pragmas)))
         if self.reworded != self.schema:
             db.execute(add_version, (REWORDED_VERSION, fingerprint_with(self.reworded, self.pragmas)))
-        # A machine checks its schema only against a file that has a bookmark. It replaces this one by its own.
+        # A machine checks its schema only against a file with a bookmark, so add one, which it will replace.
         db.execute(f"INSERT INTO {OWN_PREFIX}_bookmarks VALUES (0, x'')")
 
 

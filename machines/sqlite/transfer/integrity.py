@@ -75,7 +75,7 @@ def check_integrity(db: PlainDatabase, header: bytes, *, library: str | None = N
 
 
 def _is_about_meaning(error: sqlite3.Error) -> bool:
-    """An expression can fail in another SQLite, and a full-text index can lack its tokenizer or be out of step."""
+    """Whether the error need not mean damage, as with a failing expression or a stale full-text index."""
     if str(error).startswith("unsupported file format"):
         return False
     return code_of(error) == sqlite3.SQLITE_ERROR or error.sqlite_errorcode == sqlite3.SQLITE_CORRUPT_VTAB

@@ -41,7 +41,7 @@ class Original:
 
     def _check_kind(self, header: bytes) -> None:
         if header.startswith(BACKUP_MAGIC):
-            what, remedy = "a saved snapshot", "use  fencepost snapshot restore --hold"
+            what, remedy = "a saved snapshot", "use  fencepost snapshot restore"
         elif not header.startswith(MAGIC):
             what, remedy = "not an SQLite database", "name the database's file; decrypt it first if it is encrypted"
         elif int.from_bytes(header[68:72]) == APPLICATION_ID:
@@ -104,7 +104,7 @@ class Original:
 
 
 def header_of(path: Path) -> bytes:
-    """Empty if there is no such file. A journal that has been committed may be left with a header of zeros."""
+    """The file's first bytes, or none if it is missing. A committed journal may be left with only zeros there."""
     try:
         with path.open("rb") as file:
             return file.read(HEADER_BYTES)

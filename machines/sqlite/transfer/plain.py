@@ -31,7 +31,7 @@ class StandIns:
         self.names: list[str] = []
         """What is missing, as in "the function f"."""
         self.called: set[str] = set()
-        """Those that were called. What SQLite did with their results means nothing."""
+        """The stand-ins that were called. Any result that SQLite has computed with them is meaningless."""
 
     def retrying(self, work: Callable[[], T]) -> T:
         while True:
@@ -68,7 +68,7 @@ class PlainDatabase(sqlite3.Connection):
         self.stand_ins = StandIns(self)
         self.text_factory = partial(bytes.decode, errors="replace")
         try:
-            # Python handles Ctrl-C only while it runs code of its own.
+            # Run some Python regularly, or Ctrl-C would not interrupt a long statement.
             self.set_progress_handler(lambda: None, 100_000)
             for setting in ("temp_store = MEMORY", "secure_delete = ON", "ignore_check_constraints = ON"):
                 self.execute(f"PRAGMA {setting}")
@@ -81,7 +81,7 @@ class PlainDatabase(sqlite3.Connection):
         return int(self.execute(sql, parameters).fetchall()[0][0] or 0)
 
     def write_without_syncs(self) -> None:
-        """A working copy is thrown away after a crash."""
+        """Turn syncs off, because a working copy is thrown away after a crash anyway."""
         self.execute("PRAGMA synchronous = OFF")
         self.execute("PRAGMA journal_mode = DELETE").fetchall()
 
@@ -91,7 +91,7 @@ class PlainDatabase(sqlite3.Connection):
             self.execute(f"DROP TABLE {quoted(name)}")
 
     def merge_full_text(self) -> list[str]:
-        """A full-text index keeps the words of deleted rows until its segments are merged. Returns the failures."""
+        """Merge the full-text indexes, which until then keep the words of deleted rows. Returns the failures."""
         failures = []
         virtual = self.execute("SELECT name, sql FROM sqlite_master WHERE type = 'table' AND NOT rootpage").fetchall()
         for name in (name for name, sql in virtual if _FULL_TEXT.search(sql)):
@@ -104,7 +104,7 @@ class PlainDatabase(sqlite3.Connection):
         return failures
 
     def rebuild(self, indexes: set[str]) -> list[str]:
-        """Returns the failures. Keys that were distinct in another SQLite may be equal in this one."""
+        """Rebuild the indexes, and return the failures. Keys that differed in another SQLite may be equal here."""
         if not indexes or self.path is None:
             return []
         self.execute("PRAGMA temp_store = FILE")  # The sort can be as large as the table.
@@ -126,7 +126,7 @@ class PlainDatabase(sqlite3.Connection):
                 target.unlink()
             self.execute("VACUUM INTO ?", (target.absolute().as_uri(),))
 
-        if auto_vacuum == "NONE" or not self.value("PRAGMA auto_vacuum"):  # Otherwise it would change this file.
+        if auto_vacuum == "NONE" or not self.value("PRAGMA auto_vacuum"):  # Otherwise this would alter the source file.
             self.execute(f"PRAGMA auto_vacuum = {auto_vacuum}")
         self.stand_ins.called.clear()
         self.stand_ins.retrying(copy)

@@ -97,14 +97,14 @@ def _history(db: PlainDatabase) -> Iterator[str]:
 
 
 def _script(statements: list[str]) -> str:
-    # A statement can end in a comment.
+    # If a statement ends in a comment, its semicolon needs a line of its own.
     ended = (sql + (";\n" if sqlite3.complete_statement(f"{sql};") else "\n;\n") for sql in statements)
-    # Reading a file as text changes these also within quotes, and so would change the schema's fingerprint.
+    # Normalise line ends now. Reading the schema as text would do so even in quotes, and change its fingerprint.
     return re.sub(r"\r\n?", "\n", "".join(ended))
 
 
 def _immediate(sql: str) -> str:
-    """Without these two words, a DEFERRABLE key is checked after each statement."""
+    """Remove INITIALLY DEFERRED, so that each key is checked after each statement."""
     tokens = located_tokens(sql)
     for at in reversed(range(len(tokens) - 2)):
         if [token[0].upper() for token in tokens[at : at + 3]] == ["DEFERRABLE", "INITIALLY", "DEFERRED"]:
@@ -117,10 +117,10 @@ def _place(each: _Object) -> tuple[bool, bool]:
 
 
 def _shadow_tables(objects: list[_Object], on_connect: OnConnect | None) -> set[str]:
-    """The tables that virtual tables create for themselves. Names do not tell: ``x_content`` can be the user's."""
+    """The tables that virtual tables create. They are found by trying, since ``x_content`` can be the user's."""
     shadows: set[str] = set()
     for virtual in (each for each in objects if each.is_virtual):
-        # It may need the table that it names.
+        # If it cannot be created alone, try again after the objects that it names.
         named = [
             each.sql for each in objects if each.name in virtual.sql and each.kind != "trigger" and each != virtual
         ]
@@ -160,7 +160,7 @@ class _Trial:
         if (error := self._fails(each.sql)) is None:
             return
         yield _error(each, error)
-        # The writer stops at its first objection.
+        # The writer stops at its first objection, so search the rest of the statement for more.
         tokens = written_tokens(each.sql)
         for start in range(len(tokens)):
             try:
@@ -171,11 +171,11 @@ class _Trial:
         # A refused trigger is not created. Nothing needs it, and it could roll back this test of the schema.
         if each.kind == "trigger":
             return
-        with suppress(sqlite3.Error):  # What depends on it should not be blamed.
+        with suppress(sqlite3.Error):  # Create it anyway, so that what depends on it is not blamed too.
             self.stand_ins.retrying(lambda: self._writer.own(each.sql))
 
     def call_functions(self, each: _Object) -> Iterator[Finding]:
-        """A function objects only when it is called, and no made-up row would reach every call."""
+        """Call each function directly, since it objects only when called, and a made-up row would miss some."""
         for name, arguments in () if each.is_virtual else _calls(each):
             marks = ", ".join("?" * len(arguments))
             try:
@@ -219,7 +219,7 @@ def _error(each: _Object, error: sqlite3.Error) -> Finding:
 
 
 def _about(each: _Object, error: sqlite3.Error) -> Finding:
-    """A query may read a view that a command may not."""
+    """An error in a view is only a note, because a query may still read that view."""
     return Finding("note" if each.kind == "view" else "rejects", str(each), str(error))
 
 
@@ -256,7 +256,7 @@ def _arguments(tokens: list[str], start: int) -> tuple[list[list[str]], int]:
 
 
 def _rows(db: PlainDatabase, *, has_keys: bool) -> Iterator[Finding]:
-    """The writer guards against these in new rows."""
+    """Check the existing rows for what the writer would refuse in new ones."""
     for (name,) in db.execute("SELECT name FROM sqlite_master WHERE type = 'table' AND rootpage").fetchall():
         taken = {row[1].lower() for row in db.execute(f"PRAGMA table_xinfo({quoted(name)})")}
         rowid = next((each for each in ("_rowid_", "rowid", "oid") if each not in taken), "NULL")
@@ -273,7 +273,7 @@ def _rows(db: PlainDatabase, *, has_keys: bool) -> Iterator[Finding]:
 
 
 def _number(db: PlainDatabase, sql: str, *parameters: object) -> int:
-    """0 if the statement does not fit the table, or the result is a stand-in's."""
+    """The query's number, or 0 if the query does not fit the table or has called a stand-in."""
     db.stand_ins.called.clear()
     try:
         number = db.stand_ins.retrying(lambda: db.value(sql, *parameters))

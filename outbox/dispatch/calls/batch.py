@@ -14,7 +14,7 @@ from ....base.logs import get_logger
 from ....base.token import FencingToken
 from ....base.values import encodable
 from ....raft.core.entry import new_tuple
-from ...resource import Answered, Attempt, AttemptOutcome, AttemptStatus, AttemptWithMetadata, Fence, Found
+from ...resource import Attempt, AttemptOutcome, AttemptStatus, AttemptWithMetadata, Fence, QueryResult, QueryStatus
 from ...state.codec import OMITTED_RESULT, TIME_NS_MAX, OutcomeRow
 from ...state.record import CommandRecord
 from ...state.uncertainty import Doubt
@@ -55,10 +55,6 @@ class Batch:
     """Whether the batch's log entries may wait for the next log write, instead of causing a write of their own."""
     raised: bool = False
     """Whether ``execute`` raised. The outcomes then say nothing about whether earlier attempts were applied."""
-    crashed: bool = False
-    """Whether ``execute`` raised an unexpected error. Unlike an outage, such an error is not worth
-    retrying for long.
-    """
     afterwards: list[Callable[[], None]] = field(default_factory=list)
     """Callbacks to run once the batch's outcome entry is applied."""
     released: bool = False
@@ -140,11 +136,11 @@ def _fits(outcome: Any) -> bool:
     return types and status in _STATUSES and 0 <= pause_ns < TIME_NS_MAX
 
 
-def checked_answer(resource: str, answer: object) -> Answered:
+def checked_answer(resource: str, answer: object) -> QueryResult:
     """Validate the result of ``query``. Raises :class:`TypeError`."""
-    fields: tuple[Any, ...] = tuple(answer) if isinstance(answer, Answered) else (None, None)
+    fields: tuple[Any, ...] = tuple(answer) if isinstance(answer, QueryResult) else (None, None)
     found, result = fields
-    if not isinstance(answer, Answered) or not isinstance(found, Found) or type(result) is not bytes:
+    if not isinstance(answer, QueryResult) or not isinstance(found, QueryStatus) or type(result) is not bytes:
         raise TypeError(f"resource {resource!r} answered a query with {answer!r:.200}")
     return answer if len(answer.result) <= RESULT_BYTES_MAX else answer._replace(result=OMITTED_RESULT)
 

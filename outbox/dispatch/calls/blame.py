@@ -7,7 +7,7 @@ from contextlib import suppress
 
 from ....base.errors import Outcome, ResourceUnavailable
 from ...capabilities import capabilities
-from ...resource import Attempt, AttemptOutcome, AttemptStatus, Found, Guarantee, Resource, is_queryable
+from ...resource import Attempt, AttemptOutcome, AttemptStatus, Guarantee, QueryStatus, Resource, is_queryable
 from .batch import checked_answer, is_definite, text_of
 from .timeouts import ANSWER_TIMEOUT_S, ASK_TIMEOUT_S, bounded
 
@@ -30,8 +30,12 @@ async def diagnose(resource: Resource, attempts: Sequence[Attempt], error: BaseE
         with suppress(Exception):  # The command that made ``execute`` raise may make the query raise too.
             async with bounded(ASK_TIMEOUT_S, f"resource {resource.name!r}"):
                 found, result = checked_answer(resource.name, await resource.query(attempts[0]))
-            if found is Found.APPLIED:
+            if found is QueryStatus.APPLIED:
                 return AttemptOutcome(AttemptStatus.SUCCEEDED, result, "", True)
-            if found is Found.NOT_APPLIED and resource.absence_is_final and capabilities(resource).refusal_is_definite:
+            if (
+                found is QueryStatus.NOT_APPLIED
+                and resource.absence_is_final
+                and capabilities(resource).refusal_is_definite
+            ):
                 return AttemptOutcome(AttemptStatus.RETRY, b"", text_of(error), False)
     return None

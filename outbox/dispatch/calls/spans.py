@@ -1,4 +1,4 @@
-"""One OpenTelemetry span for each attempt of a command that has a trace context (docs/reference/lifecycle.md)."""
+"""One OpenTelemetry span for each attempt of a command that has a trace context (docs/metadata.md)."""
 
 from __future__ import annotations
 
@@ -6,10 +6,11 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from ....base.metadata import trace_context, without_trace
+from ....base.redaction import code_in, redacted
 from ....base.token import FencingToken
 from ....base.tracing import parent_of, trace_of
 from ...resource import Attempt, AttemptOutcome, AttemptStatus, AttemptWithMetadata, Resource
-from .batch import checked, storable, text_of
+from .batch import checked
 
 if TYPE_CHECKING:
     from opentelemetry.trace import Span
@@ -29,12 +30,12 @@ async def execute_with_spans(
         outcomes = checked(resource.name, await resource.execute(token, holder, sent), len(sent))
     except BaseException as error:
         for span in spans.values():
-            _end(span, "error", text_of(error))
+            _end(span, "error", redacted(error))
         raise
     for position, span in spans.items():
         outcome = outcomes[position]
         failed = outcome.status not in (AttemptStatus.SUCCEEDED, AttemptStatus.NOT_ATTEMPTED)
-        _end(span, AttemptStatus(outcome.status).name.lower(), storable(outcome.error) if failed else None)
+        _end(span, AttemptStatus(outcome.status).name.lower(), code_in(outcome.error) if failed else None)
     return outcomes
 
 

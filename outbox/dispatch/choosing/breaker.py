@@ -42,6 +42,8 @@ DEFERRAL_MAX_NS = 60 * SECOND
 """The longest that ``Retry-After`` defers an effect. A longer delay may concern only some customers."""
 STRIKES = 3
 """A command is blamed for an apparent outage once it has caused this many, alone, while others were answered."""
+ATTEMPTS_TOLD_APART = 16
+"""Retries with more attempts share a side line. A day of retries would otherwise make thousands of lines to search."""
 
 _EFFECT, _ERROR = attrgetter("effect"), attrgetter("error")
 
@@ -145,7 +147,8 @@ class Breakers:
             return SideLine(command.effect, -1, None, is_apart)
         has_had_its_try = is_open and command.error and not self._answered_since_failure(command)
         answered_ns = self._answered_ns.get(command.effect, 0) if has_had_its_try else None
-        return SideLine(command.effect, command.attempt if command.error or is_apart else 0, answered_ns, is_apart)
+        attempts = command.attempt if is_apart else min(command.attempt, ATTEMPTS_TOLD_APART) if command.error else 0
+        return SideLine(command.effect, attempts, answered_ns, is_apart)
 
     def _next_line(self, lines: list[SideLine], now_ns: int) -> SideLine | None:
         """The line of a probe that is due, or else the line that has waited longest among those that need none."""

@@ -15,9 +15,11 @@ batch releases it. Items that have become outdated are not searched for, but ski
 from __future__ import annotations
 
 import heapq
+import math
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable
 from itertools import chain, islice
+from operator import attrgetter
 from typing import NamedTuple
 
 from msgspec import UNSET
@@ -26,15 +28,18 @@ from ...state.bookkeeping import HISTORY_ROWS_MAX
 from ...state.codec import TIME_NS_MAX
 from ...state.command_state import CommandState
 from ...state.receipt import was_invalid
-from ...state.record import TERMINAL, CommandRecord
+from ...state.record import AT_REST, TERMINAL, CommandRecord
+from ...state.runs import has_kept_its_place
 from ...status import BlockedLane, BlockedLanes
 from ..scans import drop_outdated
 from .held import HeldCommands
 from .interruptions import runs_apart
+from .unknown_fields import UnknownFields
 
 _COMMITTED = CommandState.COMMITTED
 _RETRY_WAIT = CommandState.RETRY_WAIT
 _DEAD = CommandState.DEAD
+_position = attrgetter("lane_position")
 
 BLOCKED_LANES_SHOWN = 10
 BATCH_BYTES_MAX = 16 << 20
@@ -61,7 +66,7 @@ class DispatchQueue:
 
     A batch takes consecutive commands from a lane, or with ``one_per_lane`` only the first. The lane is then busy until
     :meth:`release_lane`. A lane is blocked while its head is in doubt, is withheld, has an unknown or unusable
-    effect or is past its deadline, and, with ``dead_blocks``, while it has a dead letter.
+    effect or is past its deadline, and, with ``dead_blocks``, while a dead letter is ahead of it.
     """
 
     def __init__(self, known_effects: frozenset[str], *, dead_blocks: bool = False, one_per_lane: bool = False) -> None:
@@ -69,7 +74,8 @@ class DispatchQueue:
         self._known_effects = self._usable_effects = known_effects
         self.held = HeldCommands()
         """The commands that could start if their effect were usable. :meth:`release_held` queues them again."""
-        self._dead_blocks = dead_blocks
+        self.unknown_fields = UnknownFields()
+        self.dead_blocks = dead_blocks
         self._now_ns = 0
         """The latest cluster time passed to :meth:`wake`."""
         self._latest_ns = 0
@@ -79,6 +85,11 @@ class DispatchQueue:
         """The main line. It holds what can start now, in order: commands that have no lane, and the names of lanes
         whose first command is ready.
         """
+        self._retries: OrderedDict[CommandRecord | str, None] = OrderedDict()
+        """The same for commands that are tried again. The two lines take turns, so a retry waits for no backlog of new
+        commands, during which its idempotency key could expire, and new commands wait for no backlog of retries.
+        """
+        self._retry_is_next = True
         self.side_lines: dict[SideLine, OrderedDict[CommandRecord | str, None]] = {}
         """The items that :meth:`take` has moved out of the main line. The line that was served last comes last."""
         self.apart: set[CommandRecord] = set()
@@ -86,6 +97,8 @@ class DispatchQueue:
         self._taken: set[CommandRecord] = set()
         """The commands that :meth:`take` has returned and that have not been passed to :meth:`release` yet."""
         self._lanes: dict[str, deque[CommandRecord]] = {}
+        self._unsorted: set[str] = set()
+        """Lanes to which a dead letter has returned. Only their first command is in its place, until they run."""
         self._busy: set[str] = set()
         self._waiting: list[tuple[int, int, int, CommandRecord | str]] = []
         """A heap of (due time, lane position, tie-breaker, command or lane). Each item is checked again when it is due.
@@ -133,6 +146,11 @@ class DispatchQueue:
             self.changed(command)
         return bool(commands)
 
+    def unpark(self, commands: Iterable[CommandRecord]) -> None:
+        """Queue the commands that :attr:`unknown_fields` has released."""
+        for command in commands:
+            self.changed(command)
+
     def startable(self, command: CommandRecord) -> bool:
         state = command.state
         if not (state is _COMMITTED or state is _RETRY_WAIT):
@@ -143,6 +161,8 @@ class DispatchQueue:
             return False
         if self.withholds and self.withholds(command):
             self.withheld[command] = None
+            return False
+        if command.error and self.unknown_fields.is_parked(command):
             return False
         return not command.deadline_ns or command.deadline_ns > self._now_ns
 
@@ -176,6 +196,8 @@ class DispatchQueue:
                 drop_outdated(self._scheduled, self._waited, lambda each: self._has_left(each[1][3], each[1][1]))
             else:
                 heapq.heappush(self._waiting, waiting)
+        elif command.attempt and _is_retry(command):
+            self._retries[item] = None
         else:
             self._ready[item] = None
 
@@ -185,6 +207,8 @@ class DispatchQueue:
 
     def _enter_lane(self, name: str) -> None:
         """Mark an idle lane as ready, waiting or blocked, or remove it if it is empty."""
+        if name in self._unsorted and self._lanes[name] and self._lanes[name][0].state in TERMINAL:
+            self._sort(name)
         lane = self._lanes[name]
         # The lane's first command may have finished without this queue, for example when a deposed leader's success was
         # recorded late.
@@ -194,12 +218,17 @@ class DispatchQueue:
             self._retrying.pop(name, None)
         if not lane:
             del self._lanes[name]
-        elif self.startable(lane[0]) and name not in self._dead:
+            self._unsorted.discard(name)
+        elif self.startable(lane[0]) and not (name in self._dead and self.dead_ahead(lane[0])):
             self._enter(lane[0], name)
             if lane[0].error:
                 self._retrying[name] = lane[0]
         else:
             self._blocked_lanes.add(name)
+
+    def _sort(self, name: str) -> None:
+        """Put a lane in order. A command that has died in the middle of its lane may be in it twice."""
+        self._lanes[name] = deque(sorted(dict.fromkeys(self._lanes[name]), key=_position))
 
     # -- external changes --------------------------------------------------------------------------
 
@@ -209,6 +238,8 @@ class DispatchQueue:
         """
         if command.state in TERMINAL:
             self.apart.discard(command)
+        if command.state in AT_REST:
+            self.unpark(self.unknown_fields.forget(command))
         name = command.lane
         if not name:
             # The command's due time may have changed, and then its item in the heap is no longer valid.
@@ -226,15 +257,19 @@ class DispatchQueue:
 
     def died(self, command: CommandRecord) -> None:
         """Register a dead letter."""
-        if self._dead_blocks and command.lane:
+        if self.dead_blocks and command.lane:
             self._dead.setdefault(command.lane, {})[command.index] = command
 
     def redriven(self, command: CommandRecord, *, offer: bool = True) -> None:
-        """Move a redriven command to the end of its lane. If ``offer`` is false, only remove it from its
-        old position.
+        """Put a redriven command at its lane position.
+
+        ``offer`` is false while the queue is being filled. A command at a new position is then left to the filling.
         """
         if command.lane in self._dead:
             self._unblock(command)
+        if command.lane and has_kept_its_place(command):
+            self._put_back(command)
+            return
         lane = self._lanes.get(command.lane)
         if lane is not None and _is_still_in(lane, command):
             # The command became dead while it waited in a blocked lane, so it is still queued at its old position.
@@ -245,8 +280,22 @@ class DispatchQueue:
         if offer:
             self.offer(command)
 
+    def _put_back(self, command: CommandRecord) -> None:
+        if command in self._taken:
+            return
+        name = command.lane
+        lane = self._lanes.setdefault(name, deque())
+        lane.insert(0 if lane and command.lane_position < lane[0].lane_position else len(lane), command)
+        self._unsorted.add(name)  # Sorting it after each of many redrives would take quadratic time.
+        if name not in self._busy and (lane[0] is command or name in self._blocked_lanes):
+            self._blocked_lanes.discard(name)
+            self._enter_lane(name)
+
     def retried(self, command: CommandRecord) -> None:
         """Queue a command again because an operator asked for an immediate retry. Its old heap item can stay."""
+        if self.unknown_fields.is_parked(command):
+            self.unpark([*self.unknown_fields.forget(command), command])
+            return
         name = command.lane
         if not name:
             self.offer(command)
@@ -258,6 +307,11 @@ class DispatchQueue:
         letters.pop(command.index, None)
         if not letters:
             del self._dead[command.lane]
+
+    def dead_ahead(self, command: CommandRecord) -> CommandRecord | None:
+        """A dead letter that blocks the command. One that has expired further back in the lane does not."""
+        letters = self._dead.get(command.lane, {}).values()
+        return next((each for each in letters if each.lane_position < command.lane_position), None)
 
     @property
     def has_blocked_lanes(self) -> bool:
@@ -291,8 +345,7 @@ class DispatchQueue:
         ``failing_since_ns`` or longer. The search is bounded.
         """
         for name in islice(chain(self._retrying, sorted(islice(self._blocked_lanes, EXAMINED_MAX))), EXAMINED_MAX):
-            head = next(iter(self._dead[name].values())) if name in self._dead else self._retrying.get(name)
-            head = head or self._lanes[name][0]
+            head = self._retrying.get(name) or self.dead_ahead(self._lanes[name][0]) or self._lanes[name][0]
             behind = next((each for each in self._lanes[name] if each is not head and each.state not in TERMINAL), None)
             is_lasting = name in self._blocked_lanes or head.history[1].time_ns <= failing_since_ns
             if behind and behind.not_before_ns <= now_ns and is_lasting:
@@ -301,13 +354,13 @@ class DispatchQueue:
 
     def _describe(self, name: str) -> BlockedLane:
         lane = self._lanes[name]
-        if name in self._dead:
-            head, reason = next(iter(self._dead[name].values())), "dead"
+        if name not in self._retrying and (letter := self.dead_ahead(lane[0])):
+            head, reason = letter, "dead"
         elif name in self._retrying:
             # A cancellation may have put this command in doubt while it waited for its retry.
             head = self._retrying[name]
             reason = head.state.value if head.state is CommandState.IN_DOUBT else "retrying"
-        elif lane[0] in self.withheld:
+        elif lane[0] in self.withheld or self.unknown_fields.is_parked(lane[0]):
             head, reason = lane[0], "held"
         elif lane[0].effect not in self._known_effects:
             head, reason = lane[0], "unknown-effect"
@@ -330,13 +383,37 @@ class DispatchQueue:
         *,
         newest: bool = False,
     ) -> list[CommandRecord]:
-        """Up to ``limit`` commands to dispatch now, from the side line ``line`` or else from the main line. Their lanes
-        are busy until released.
+        """Up to ``limit`` commands to dispatch now, from the side line ``line``, or else from the main line and the
+        retries in turn. Their lanes are busy until released.
 
         A command for which ``line_of`` names another side line is moved there instead.
         """
+        if line:
+            return self._take_from(self.side_lines.pop(line), limit, line_of, line, newest)
+        if not self._retries:
+            self._retry_is_next = True
+            return self._take_from(self._ready, limit, line_of)
+        first, second = (self._retries, self._ready) if self._retry_is_next else (self._ready, self._retries)
+        for own, other in ((first, second), (second, first)):
+            if batch := self._take_from(own, limit, line_of):
+                self._retry_is_next = own is self._ready
+                for command in batch:
+                    other.pop(command, None)  # It may have an outdated item there.
+                break
+        if self.has_ready:
+            self.may_collect = 0
+        return batch
+
+    def _take_from(
+        self,
+        ready: OrderedDict[CommandRecord | str, None],
+        limit: int,
+        line_of: Callable[[CommandRecord], SideLine | None] | None,
+        line: SideLine | None = None,
+        newest: bool = False,
+    ) -> list[CommandRecord]:
         batch: list[CommandRecord] = []
-        ready, room = self.side_lines.pop(line) if line else self._ready, BATCH_BYTES_MAX
+        room = BATCH_BYTES_MAX
         if newest:
             # A lane comes to the end of the line again with each of its commands, so the last item may be an old one.
             ready.move_to_end(max(islice(reversed(ready), EXAMINED_MAX), key=self._arrival))
@@ -349,6 +426,7 @@ class DispatchQueue:
                 if head is None or head in self._taken:
                     continue  # The item was in two lines, and has been taken from the other.
                 self._ready.pop(item, None)
+                self._retries.pop(item, None)
                 if (other := line_of(head)) and other != line:
                     self.side_lines.setdefault(other, OrderedDict())[item] = None
                     continue
@@ -359,10 +437,14 @@ class DispatchQueue:
                 else:
                     self._set_aside_if_overdue(item)
                 continue
-            lane = self._lanes.get(item)
-            if lane is None or item in self._busy or item in self._blocked_lanes:
+            if item not in self._lanes or item in self._busy or item in self._blocked_lanes:
                 continue  # The lane has changed since it was queued.
-            if not self._may_start(lane[0]) or item in self._dead:
+            if item in self._unsorted:
+                self._unsorted.remove(item)
+                self._sort(item)
+            lane = self._lanes[item]
+            end = min(map(_position, self._dead[item].values())) if item in self._dead else math.inf
+            if not self._may_start(lane[0]) or lane[0].lane_position > end:
                 # The lane's first command can no longer start, so decide again whether the lane waits or is blocked.
                 if not self._set_aside_if_overdue(item):
                     self._enter_lane(item)
@@ -371,7 +453,8 @@ class DispatchQueue:
             batch.append(lane.popleft())
             room -= len(batch[-1].payload)
             while lane and len(batch) < limit and lane[0].state is _COMMITTED and self._may_start(lane[0]):
-                if room <= 0 or self._one_per_lane or (line_of and line_of(lane[0]) not in (None, line)):
+                is_full = room <= 0 or self._one_per_lane or lane[0].lane_position > end
+                if is_full or (line_of and line_of(lane[0]) not in (None, line)):
                     break
                 batch.append(lane.popleft())
                 room -= len(batch[-1].payload)
@@ -418,8 +501,8 @@ class DispatchQueue:
         name = command.lane
         if not name or command in self._taken:
             return ""
-        if name in self._dead:
-            return f"the dead letter {next(iter(self._dead[name].values())).operation_id!r}"
+        if letter := self.dead_ahead(command):
+            return f"the dead letter {letter.operation_id!r}"
         if name in self._busy:
             return "a running attempt"
         head = self._head(name)
@@ -475,10 +558,8 @@ class DispatchQueue:
         """
         self._busy.discard(name)
         self._lanes[name].extendleft(reversed(returned))
-        if any(
-            each.lane_position != each.index for each in returned
-        ):  # The command may have been redriven while it was in the batch.
-            self._lanes[name] = deque(sorted(self._lanes[name], key=lambda each: each.lane_position))
+        if any(each.lane_position != each.index for each in returned):
+            self._sort(name)  # The command may have been redriven while it was in the batch.
         self._enter_lane(name)
 
     def wake(self, cluster_time_ns: int, cleared_ns: int = TIME_NS_MAX) -> None:
@@ -497,7 +578,8 @@ class DispatchQueue:
             if isinstance(item, str) or (
                 (item.lane_position, due_of(item)) == (place, due_ns) and item not in self._taken
             ):
-                self._ready[item] = None
+                head = self._head(item)
+                (self._retries if head and _is_retry(head) else self._ready)[item] = None
                 self.may_collect = 0
 
     def next_wake_ns(self) -> int:
@@ -515,11 +597,17 @@ class DispatchQueue:
 
     @property
     def is_empty(self) -> bool:
-        return not (self._ready or self._waiting or self._scheduled or self.side_lines or self._overdue)
+        return not (
+            self._ready or self._retries or self._waiting or self._scheduled or self.side_lines or self._overdue
+        )
 
     @property
     def has_ready(self) -> bool:
-        return bool(self._ready)
+        return bool(self._ready or self._retries)
+
+
+def _is_retry(command: CommandRecord) -> bool:
+    return bool(command.attempt and (command.next_try_ns or command.failures or command.maybe_applied))
 
 
 def _is_still_in(lane: deque[CommandRecord], redriven: CommandRecord) -> bool:

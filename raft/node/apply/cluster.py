@@ -138,6 +138,12 @@ class ClusterMachine:
     def counterparts(self) -> dict[str, Counterpart]:
         return self.state.counterparts or {}
 
+    def has_disagreements(self) -> bool:
+        for record in self.counterparts.values():  # noqa: SIM110 - a generator would take three times as long
+            if record.disagreements:
+                return True
+        return False
+
     @property
     def machine(self) -> MachineRecord:
         return self.state.machine or MachineRecord()

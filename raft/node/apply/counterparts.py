@@ -1,6 +1,6 @@
 """What the log records about its counterparts: the sources and fences that also remember a part of its history.
 
-The leader decides what a record says (``runtime/sources/agreement``), and the cluster's state machine only stores it.
+The leader decides what a record says (``sources/agreement``), and the cluster's state machine only stores it.
 The field names are part of the format.
 """
 
@@ -62,11 +62,6 @@ class Disagreement(Struct, frozen=True, kw_only=True, omit_defaults=True):
         """The other log's incarnation. A record of feature level 5 names the next one in its remedy."""
         named = re.search(r"--incarnation (\d+)", self.remedy) if self.remedy else None
         return int(named[1]) - 1 if named else self.other_incarnation
-
-    def in_words(self, message: str, remedy: str) -> Disagreement:
-        """The form of feature level 5."""
-        kept = {name: getattr(self, name) for name in ("loss", "evidence", "incarnation", "index", "halts", "lasting")}
-        return Disagreement(message=message, remedy=remedy, **kept)
 
 
 class Forgetting(Struct, frozen=True, array_like=True):

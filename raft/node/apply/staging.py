@@ -1,6 +1,6 @@
 """What the node's loop needs of an application's machine, which executes entries before the loop applies them.
 
-docs/reference/machines.md gives the order of the indexes.
+docs/contributing/machines.md gives the order of the indexes.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""What the log records about the application's machine, from feature level 7 (docs/reference/machines.md).
+"""What the log records about the application's machine, from feature level 7 (docs/contributing/machines.md).
 
-The leader decides what a record says (``runtime/embedding/verdicts``), and the cluster's state machine only stores it.
+The leader decides what a record says (``machines/verdicts``), and the cluster's state machine only stores it.
 The field names are part of the format.
 """
 

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from ....base.token import FencingToken
-from ....outbox.resource import Answered, Attempt, AttemptOutcome
+from ....outbox.resource import Attempt, AttemptOutcome, QueryResult
 from ..outcomes import Known
 from .decisions import Decisions, Position
 from .query import answer
@@ -164,7 +164,7 @@ class BoundedLedger:
         records = (self._known.get(attempt.operation_id) for attempt in attempts)
         return {each.operation_id: Known(each.digest, each.result) for each in records if each}
 
-    def find(self, attempt: Attempt, claimed: FencingToken) -> Answered:
+    def find(self, attempt: Attempt, claimed: FencingToken) -> QueryResult:
         """Answer whether the command was applied. The caller must have checked that the fence is still ``claimed``."""
         return answer(attempt, self._known_of([attempt]).get(attempt.operation_id), claimed, self._floor)
 

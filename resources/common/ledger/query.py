@@ -9,12 +9,12 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from ....base.token import FIRST_INCARNATION, FencingToken
-from ....outbox.resource import ID_TAKEN, Answered, Attempt, AttemptOutcome, Found
+from ....outbox.resource import ID_TAKEN, Attempt, AttemptOutcome, QueryResult, QueryStatus
 from ..errors import unavailable
 from ..outcomes import Known, doubt, replayed, waits
 from .records import StoredFence, check_fence, check_kept
 
-UNKNOWN = Answered(Found.UNKNOWN)
+UNKNOWN = QueryResult(QueryStatus.UNKNOWN)
 NOTHING_FORGOTTEN = (0, 0)
 
 
@@ -35,15 +35,15 @@ def still_holds(
 
 def answer(
     attempt: Attempt, known: Known | None, claimed: FencingToken, forgotten: tuple[int, int] = NOTHING_FORGOTTEN
-) -> Answered:
+) -> QueryResult:
     """Answer a query from ``known``, the ledger's record of the command, if it has one.
 
     The ledger may have dropped its records up to the position ``forgotten``.
     """
     if known is not None:
-        return Answered(Found.APPLIED, known.result) if known.is_of(attempt) else ID_TAKEN
+        return QueryResult(QueryStatus.APPLIED, known.result) if known.is_of(attempt) else ID_TAKEN
     if would_be_kept(claimed.incarnation, attempt.index, forgotten):
-        return Answered(Found.NOT_APPLIED)
+        return QueryResult(QueryStatus.NOT_APPLIED)
     return UNKNOWN
 
 
@@ -57,22 +57,22 @@ def would_be_kept(incarnation: int, index: int, forgotten: tuple[int, int]) -> b
 class Lookup(NamedTuple):
     """The answer of the query that a user has defined for an effect, for a target that has no ledger."""
 
-    found: Found = Found.UNKNOWN
+    found: QueryStatus = QueryStatus.UNKNOWN
     result: bytes = b""
     error: str = ""
     transient: bool = False
 
-    def answered(self, resource: str) -> Answered:
+    def answered(self, resource: str) -> QueryResult:
         """The answer for the leader. A transient failure is raised, since the leader accepts UNKNOWN as final."""
         if self.transient:
             raise unavailable(resource, self.error or "the query cannot be answered yet")
-        return Answered(self.found, self.result)
+        return QueryResult(self.found, self.result)
 
 
 def past_horizon(attempt: Attempt, lookup: Lookup) -> AttemptOutcome | None:
     """The outcome of an attempt whose idempotency key may have expired, or None if it is safe to send it."""
-    if lookup.found is not Found.UNKNOWN:
-        return replayed(lookup.result) if lookup.found is Found.APPLIED else None
+    if lookup.found is not QueryStatus.UNKNOWN:
+        return replayed(lookup.result) if lookup.found is QueryStatus.APPLIED else None
     hours = attempt.age_ns / 3600e9
     why = f"its first attempt was {hours:.1f} h ago, and the target may have forgotten its key (horizon)"
     why += lookup.error and f"; the query failed: {lookup.error}"

@@ -117,7 +117,7 @@ def refusable(resource: str, token: FencingToken, operations: int) -> Iterator[l
     except (ResourceUnavailable, BatchRefused) as error:
         if not refusal:
             raise
-        _log.warning("refusal_not_recorded", resource=resource, error=str(error))
+        _log.warning("refusal_not_recorded", resource=resource, error=error)
     if refusal:
         log_refusal(resource, refusal[0].code, token, operations)
         raise refusal[0]

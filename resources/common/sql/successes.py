@@ -12,7 +12,7 @@ from typing import Any
 
 from ....base.token import FencingToken
 from ....outbox.capabilities import Success
-from ....outbox.resource import Found
+from ....outbox.resource import QueryStatus
 from ..errors import unavailable
 from ..ledger.query import would_be_kept
 
@@ -34,19 +34,19 @@ def check_primary(resource: str, read_only: bool) -> None:
 
 def judge_successes(
     successes: Sequence[Success], rows: Iterable[Any] | None, cluster: str, claimed: FencingToken | None
-) -> list[Found]:
+) -> list[QueryStatus]:
     """One answer for each success. ``rows`` are those of ``FIND_MISSING``, or None if the database has no ledger."""
     if rows is None:
-        return [Found.NOT_APPLIED] * len(successes)
-    answers = [Found.APPLIED] * len(successes)
+        return [QueryStatus.NOT_APPLIED] * len(successes)
+    answers = [QueryStatus.APPLIED] * len(successes)
     for owner, incarnation, term, number, unfinished, forgotten_incarnation, forgotten_index in rows:
         if owner not in (None, cluster):
-            return [Found.UNKNOWN] * len(successes)
+            return [QueryStatus.UNKNOWN] * len(successes)
         if number is None:
             continue
         success = successes[number]
         # A later leader may have pruned the records of commands that this node still remembers.
         deposed = owner is not None and (claimed is None or (incarnation, term) > claimed)
         kept = would_be_kept(success.incarnation, success.position, (forgotten_incarnation, forgotten_index))
-        answers[number] = Found.NOT_APPLIED if kept and not (deposed or unfinished) else Found.UNKNOWN
+        answers[number] = QueryStatus.NOT_APPLIED if kept and not (deposed or unfinished) else QueryStatus.UNKNOWN
     return answers

@@ -5,19 +5,16 @@ from __future__ import annotations
 import html
 import re
 from collections.abc import Callable
-from functools import cache
 from typing import Any
 from urllib.parse import quote
 
-from ....base.logs import get_logger
-from ....base.values import InvalidValue, encode, parse
+from ....base.values import InvalidValue, encode, parse, shown
 from .template import Escape, Slot, Syntax
 
 _JSON_START = re.compile(r'\s*(?:[{\[]\s*)+"')
 _JSON_STRING = re.compile(r'"(?:[^"\\]|\\.)*"')
+_NOT_FINITE = re.compile(r"[+-]?(nan|inf|infinity)", re.IGNORECASE)
 _NOT_XML = re.compile("[\x00-\x08\x0b\x0c\x0e-\x1f\ufffe\uffff]")
-
-_log = get_logger(__name__)
 
 
 def document(kind: str = "") -> Syntax:
@@ -63,11 +60,10 @@ def url(slot: Slot) -> Escape:
 def file_name(slot: Slot) -> Escape:
     """Choose how a value goes into a file name. Nothing is escaped; ``checked_path`` keeps the path in its folder."""
     named = _name(slot)
-    warn = _warning("a slash in a value creates a subdirectory", f"write {{{slot.name}:raw}} if that is intended")
 
     def escape(text: str, _: Any) -> str:
-        if "/" in text and (slot.before or slot.after):
-            warn()
+        if "/" in text:
+            raise ValueError(f"has a slash, which would make a directory; write {{{slot.name}:raw}} if that is meant")
         return named(text)
 
     return escape
@@ -108,27 +104,24 @@ def _json(slot: Slot) -> Escape | None:
         return lambda text, _: encode(text).decode()[1:-1]
     if not (slot.before.rstrip().endswith((":", ",", "[")) and slot.after.lstrip().startswith((",", "]", "}"))):
         return _json_fragment
-    warn = _warning(
-        "a string that contains JSON is inserted without quotes",
-        f"write {{{slot.name}:json}} to keep it a string, {{{slot.name}:number}} for a number, "
-        f"or {{{slot.name}:raw}} if that is intended",
-    )
-    warn_of_list = _warning("a list of JSON values is inserted as one string", f"write {{{slot.name}:raw}} for a list")
 
     def escape(text: str, value: Any) -> str:
         if isinstance(value, str | bytes) and not _is_json(text):
-            if "," in text and _is_json(f"[{text}]"):
-                warn_of_list()
             return encode(text).decode()
         if isinstance(value, str):
-            # Warn but do not add quotes, because existing templates rely on sending the string "12.50" as a number.
-            warn()
+            # Either guess would change some requests: one template means "12345" as a number, and another as a code.
+            raise ValueError(
+                f"is the text {shown(value)}, which could also be read as JSON; write {{{slot.name}:json}} to keep it "
+                f"text, {{{slot.name}:number}} for a number, or {{{slot.name}:raw}} for other JSON"
+            )
         return text
 
     return escape
 
 
 def _json_fragment(text: str, value: Any) -> str:
+    if isinstance(value, str) and _NOT_FINITE.fullmatch(text):
+        raise ValueError(f"is the text {shown(value)}, which without quotes could be read as a number")
     if isinstance(value, str) and not (re.fullmatch(r"[\w.+-]*", text) or _is_json(text)):
         raise ValueError("would change the structure of the JSON around it; add :raw to the field if that is intended")
     return text
@@ -174,11 +167,6 @@ def _csv(slot: Slot) -> Escape:
         return '"' + text.replace('"', '""') + '"'
 
     return escape
-
-
-def _warning(reason: str, next_step: str) -> Callable[[], None]:
-    """Return a function that logs the warning at its first call only."""
-    return cache(lambda: _log.warning("ambiguous_template_value", reason=reason, next_step=next_step))
 
 
 _DOCUMENTS: dict[str, Syntax] = {

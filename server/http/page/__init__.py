@@ -19,7 +19,7 @@ _TYPES = {"html": "text/html", "css": "text/css", "js": "text/javascript", "svg"
 
 @cache
 def assets() -> dict[str, tuple[bytes, str]]:
-    """The body and content type of each file, by URL path. They contain no data and need no credentials."""
+    """The body and content type of each file, by URL path. The files contain no data of the cluster."""
     return {
         "/" if file.name == "index.html" else f"/page/{file.name}": (file.read_bytes(), f"{kind}; charset=utf-8")
         for file in files(__name__).iterdir()

@@ -6,6 +6,7 @@ import {
   badge, code, count, duration, facts, h, href, muted, plural, rate, section, shorten, sum, table, token,
 } from "./dom.js";
 import { lag } from "./health.js";
+import { hold, loadPreview } from "./hold.js";
 import { resources, sources } from "./resources.js";
 import { lanes, leaderships, loadEvents, recentEvents } from "./timeline.js";
 
@@ -25,22 +26,30 @@ export function sample(cluster) {
 }
 
 export const clusterView = {
-  load: loadEvents,
-  render: (cluster, events) => [
-    verdict(cluster),
-    resources(cluster),
-    h("div", sources(cluster)),
-    section("Commands", h("div.figures",
-      figure("Commands per second", "rate", {}),
-      figure("Pending", "pending", { state: "pending" }),
-      figure("In doubt", "in_doubt", { state: "in-doubt" }, "warn"),
-      figure("Dead letters", "dead", { state: "dead" }, "bad"))),
-    section("Nodes", h("div.nodes", cluster.nodes.map((each) => node(each, cluster))),
-      events && lanes(cluster, events)),
-    fences(cluster, events?.activations ?? []),
-    events && [leaderships(cluster, events), recentEvents(events)],
-  ],
+  async load(cluster) {
+    const [events, preview] = await Promise.all([loadEvents(cluster), loadPreview(cluster)]);
+    return { events, preview };
+  },
+  render: (cluster, loaded, { all }) => overview(cluster, loaded ?? {}, Boolean(all)),
 };
+
+const overview = (cluster, { events, preview }, showsAll) => [
+  verdict(cluster),
+  cluster.held && hold(cluster, preview, showsAll),
+  resources(cluster),
+  h("div", sources(cluster)),
+  // A held cluster has neither read its sources, nor put anything in doubt, nor claimed a fence.
+  !cluster.held && section("Commands", h("div.figures",
+    figure("Commands per second", "rate", {}),
+    figure("Pending", "pending", { state: "pending" }),
+    figure("In doubt", "in_doubt", { state: "in-doubt" }, "warn"),
+    figure("Dead letters", "dead", { state: "dead" }, "bad"))),
+  section("Nodes", h("div.nodes", cluster.nodes.map((each) => node(each, cluster))),
+    // A leadership is recorded with its claims, so during a hold the latest is one of the old cluster.
+    events && !cluster.held && lanes(cluster, events)),
+  !cluster.held && fences(cluster, events?.activations ?? []),
+  events && [!cluster.held && leaderships(cluster, events), recentEvents(events)],
+];
 
 function verdict({ leader, best, up, tone, verdict, findings, stale }) {
   const voters = up.filter((node) => best.voters.includes(node.node_id)).length;

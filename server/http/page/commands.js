@@ -44,7 +44,7 @@ export const commandsView = {
   ],
 };
 
-function stateCounts({ resources }, { state = "", ...filters }) {
+function stateCounts({ resources, held }, { state = "", ...filters }) {
   const shown = resources.filter((each) => each.name === (filters.resource ?? each.name));
   const counted = shown.map((each) => each.states);
   const scheduled = sum(shown, "scheduled");
@@ -62,7 +62,8 @@ function stateCounts({ resources }, { state = "", ...filters }) {
       tab("", states), tab("pending", PENDING, -scheduled), scheduled > 0 && tab("scheduled", [], scheduled),
       states.map((each) => tab(each, [each]))),
     Object.keys(filters).some((name) => name !== "resource")
-      && h("small", "These counts ignore every filter except the resource."));
+      && h("small", "These counts ignore every filter except the resource."),
+    held && h("small", "These counts leave out what waits in the sources."));
 }
 
 /** The value of a datetime-local field. The address holds UTC, so that a link means the same to everyone. */

@@ -19,7 +19,7 @@ const DECISIONS = [
   },
   {
     label: "Redrive", verb: "redrive", states: ["dead"],
-    consequence: "It is executed again at the end of its lane, with the same id and no deadline.",
+    consequence: "It is executed again, with the same id and no deadline. If its lane has gone on, it runs after newer commands.",
   },
   {
     label: "Resend", verb: "redrive", states: ["failed"],

@@ -3,7 +3,7 @@
 import { code, commandLink, count, h, link, muted, plural, shorten } from "./dom.js";
 
 /** Worst first. */
-export const HEALTH_TONES = { failing: "bad", paused: "warn", degraded: "warn", unknown: "", ok: "good" };
+export const HEALTH_TONES = { failing: "bad", held: "warn", paused: "warn", degraded: "warn", unknown: "", ok: "good" };
 const BLOCKED_BECAUSE = {
   "in-doubt": "is in doubt",
   dead: "is a dead letter",
@@ -20,7 +20,7 @@ const isHalt = ({ cause, severity }) => cause === "disagreement" && severity ===
 
 /**
  * Adds `up`, `leader` (a status, if it holds its lease), `best` (the best informed status), the lists `resources` and
- * `sources`, and the verdict.
+ * `sources`, whether the cluster is `held`, and the verdict.
  */
 export function assess(body) {
   const nodes = body.nodes.toSorted((a, b) => a.node_id.localeCompare(b.node_id, "en", { numeric: true }));
@@ -29,23 +29,27 @@ export function assess(body) {
   const supersedes = (other, node) => other.term > node.term && !node.history?.conflicts?.[other.node_id];
   const leader = up.find((node) => node.confirmed && !up.some((other) => supersedes(other, node)));
   const best = leader ?? up[0];
+  const held = body.findings.some((each) => each.cause === "held");
   const [resources, sources] = [best.resources, best.sources ?? {}]
-    .map((each) => withHealth(each, leader, body.findings.filter(isHalt)));
-  const cluster = { ...body, nodes, up, leader, best, resources, sources };
+    .map((each) => withHealth(each, leader, body.findings.filter(isHalt), held));
+  const cluster = { ...body, nodes, up, leader, best, resources, sources, held };
   const findings = [...healthFindings(cluster), ...backlogFindings(cluster), ...answers(cluster)]
     // Copies, because findings share elements and an element has one parent.
     .map((parts) => h("li", parts).cloneNode(true));
   const notices = body.findings.filter((each) => each.severity === "notice" && each.cause !== "starting").length;
   let [tone, verdict] = findings.length > notices ? ["warn", "Needs attention"] : ["good", "Healthy"];
   if (body.findings.some((each) => each.severity === "failing")) [tone, verdict] = ["bad", "Failing"];
+  if (held) [tone, verdict] = ["warn", "Held"];
   if (!leader) [tone, verdict] = ["bad", cluster.best.leader ? "Leader unconfirmed" : "No leader"];
   return { ...cluster, findings, tone, verdict, consistency: leader ? null : "stale" };
 }
 
 /** Resources or sources as a list, worst first. Each has a `name` and a `health`. */
-function withHealth(byName, leader, halts) {
+function withHealth(byName, leader, halts, held) {
   const rank = ({ health }) => Object.keys(HEALTH_TONES).indexOf(health.state);
-  return Object.entries(byName).map(([name, each]) => ({ ...each, name, health: healthOf(each, leader, halts) }))
+  // A held cluster has called nothing, so it has no readings.
+  const health = (each) => (held && !each.pause ? { state: "held" } : healthOf(each, leader, halts));
+  return Object.entries(byName).map(([name, each]) => ({ ...each, name, health: health(each) }))
     .sort((a, b) => rank(a) - rank(b) || a.name.localeCompare(b.name));
 }
 

@@ -17,12 +17,17 @@ export const lossesView = {
       code("--take-new-rows"), " it also runs the new rows that have the ids of lost ones."),
     filterForm(cluster, filters),
     page && h("div.list", page.rows.length ? list(page.rows)
-      : empty(page.cursor ? "No loss so far. The next page searches further." : "No losses found.")),
+      : empty(whyEmpty(cluster, page))),
     h("div.buttons",
       cursor && link("First", "losses", filters),
       page?.cursor && link("Next", "losses", { ...filters, cursor: page.cursor })),
   ],
 };
+
+function whyEmpty({ held }, { cursor }) {
+  if (cursor) return "No loss so far. The next page searches further.";
+  return held ? "Not checked yet. The databases are compared with the log after the release." : "No losses found.";
+}
 
 function filterForm({ sources, resources }, filters) {
   const choice = (label, name, values, text = (value) => value || "any") => h("label", label, h("select", { name },

@@ -6,6 +6,7 @@ import { commandView } from "./command.js";
 import { commandsView, selection } from "./commands.js";
 import { badge, code, h, href, muted, problem, time, update } from "./dom.js";
 import { assess } from "./health.js";
+import { heldNotice } from "./hold.js";
 import { lossesView } from "./losses.js";
 import { scopesView } from "./scopes.js";
 
@@ -98,6 +99,7 @@ function connection() {
       cluster && ["This is the state at ", time(cluster.received * 1e6), ". "],
       "Retrying; other nodes may still be up.");
   }
+  if (cluster?.held && cluster.leader && route.name !== "cluster" && !route.error) return heldNotice();
   if (!cluster || cluster.leader || route.name === "cluster") return route.error && problem(route.error);
   // A node that may have missed a revocation shows credential holders only its status.
   return h("p.notice.warn", "No leader is confirmed. ", route.data && !route.error

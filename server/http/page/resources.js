@@ -9,11 +9,12 @@ import { HEALTH_TONES } from "./health.js";
 
 export function resources(cluster) {
   const cards = cluster.resources.map((each) => resource(each, cluster));
-  return section(["Resources", h("span.muted.aside", "Rates cover the last minute.")],
+  return section(["Resources", !cluster.held && h("span.muted.aside", "Rates cover the last minute.")],
     cards.length ? cards : empty("No resources are configured."));
 }
 
-export const sources = (cluster) => cluster.sources.length > 0 && section("Sources", cluster.sources.map(source));
+export const sources = (cluster) => cluster.sources.length > 0 && section("Sources",
+  cluster.sources.map((each) => source(each, cluster)));
 
 function resource(row, cluster) {
   const { name, health, pause } = row;
@@ -24,7 +25,7 @@ function resource(row, cluster) {
     id: `resource-${name}`,
     title: link(name, "commands", { resource: name }),
     subtitle: `${row.kind}, ${row.guarantee}`,
-    figures: {
+    figures: cluster.held ? {} : {
       "Calls/s": measured ? rate(health.attempts_per_s) : "–",
       Errors: measured ? percent(health.error_rate) : "–",
       Dispatched: count(row.in_flight),
@@ -45,13 +46,13 @@ const scheduled = (row, what) => row.scheduled > 0
 
 const percent = (share) => (share > 0 && share < 0.01 ? "<1%" : `${Math.round(100 * share)}%`);
 
-function source(row) {
+function source(row, { held }) {
   const due = row.backlog && row.backlog - (row.scheduled ?? 0);
   return card(row, {
     id: `source-${row.name}`,
     title: row.name,
     subtitle: row.kind,
-    figures: {
+    figures: held ? {} : {
       Relayed: count(row.relayed),
       Refused: count(row.refused),
       Backlog: count(due),

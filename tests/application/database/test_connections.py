@@ -12,7 +12,7 @@ import pytest
 from fencepost import ConfigurationError, Outbox, ResourceUnavailable
 from fencepost.application.database import durability, ledger
 from fencepost.application.database.lender import Lender
-from fencepost.outbox.resource import AttemptStatus, Found
+from fencepost.outbox.resource import AttemptStatus, QueryStatus
 
 from ...servers.postgres import login_role
 from .support import Bank, attempt, elsewhere, execute, outcome_of, pay, single, using
@@ -141,10 +141,10 @@ async def books(bank, tmp_path):
 @pytest.mark.parametrize(
     ("trouble", "status", "found", "rows"),
     [
-        ("none", SUCCEEDED, Found.APPLIED, (1, 1)),
-        ("the second refuses", AttemptStatus.DOUBT, Found.UNKNOWN, (1, 0)),
-        ("the first refuses", AttemptStatus.RETRY, Found.NOT_APPLIED, (0, 0)),
-        ("the handler commits", AttemptStatus.RETRY, Found.NOT_APPLIED, (0, 0)),
+        ("none", SUCCEEDED, QueryStatus.APPLIED, (1, 1)),
+        ("the second refuses", AttemptStatus.DOUBT, QueryStatus.UNKNOWN, (1, 0)),
+        ("the first refuses", AttemptStatus.RETRY, QueryStatus.NOT_APPLIED, (0, 0)),
+        ("the handler commits", AttemptStatus.RETRY, QueryStatus.NOT_APPLIED, (0, 0)),
     ],
 )
 async def test_a_second_engine_gives_no_false_success_and_no_repeat(bank, books, trouble, status, found, rows):
@@ -211,7 +211,7 @@ async def test_a_second_engine_counts_if_the_session_used_it_before_it_was_lent(
     ],
 )
 @using("sqlite:sqlite3", "sqlite:session+aiosqlite")
-async def test_a_commit_is_synced_or_the_status_says_that_it_is_not(bank, monkeypatch, mode, level, file):
+async def test_a_commit_is_synced_or_the_connection_is_refused(bank, monkeypatch, mode, level, file):
     def set_up(connection, *_):
         for pragma in (f"journal_mode = {mode}", f"synchronous = {level}", "user_version"):
             connection.cursor().execute(f"PRAGMA {pragma}")
@@ -222,11 +222,16 @@ async def test_a_commit_is_synced_or_the_status_says_that_it_is_not(bank, monkey
         pytest.importorskip("sqlalchemy").event.listen(bank.engine.sync_engine, "connect", set_up)
     else:
         bank.connect = lambda: set_up(sqlite3.connect(bank.path))
+    if level == "OFF":
+        with pytest.raises(ResourceUnavailable, match="synchronous=OFF"):
+            await bank.resource()
+        level, file = "NORMAL", "bank.db-wal"
+        if bank.awaits:
+            await bank.engine.dispose()
     resource, synced = await bank.resource(), []
     monkeypatch.setattr(durability, "fsync", lambda opened: synced.append((os.fstat(opened).st_ino, bank.payments())))
     assert (await outcome_of(resource, attempt("a"))).status is SUCCEEDED
     assert synced == ([((bank.path.parent / file).stat().st_ino, ["a"])] if file else [])
-    assert ("synchronous=OFF" in resource.status_warning) == (level == "OFF")
 
 
 @pytest.mark.parametrize(("code", "status"), [(errno.EIO, AttemptStatus.UNKNOWN), (errno.EINVAL, SUCCEEDED)])

@@ -5,7 +5,7 @@ from contextlib import suppress
 import pytest
 
 from fencepost import Permanent, StaleLeader
-from fencepost.outbox.resource import AttemptStatus, Found
+from fencepost.outbox.resource import AttemptStatus, QueryStatus
 from fencepost.resources.common.ledger.audit import check_ledger
 
 from .support import DRIVERS, NEW, OLD, attempt, execute, outcome_of, pay, using
@@ -24,8 +24,8 @@ async def test_a_command_is_applied_once_under_the_fence(bank):
     assert "LANE_SUPERSEDED" in (await outcome_of(new, attempt("b", 4, lane="l"), NEW)).error
     with pytest.raises(StaleLeader):
         await outcome_of(old, attempt("c", 7))
-    assert await new.query(attempt("a", 5, lane="l")) == (Found.APPLIED, b'{"attempt":1}')
-    assert (await new.query(attempt("c", 7))).found is Found.NOT_APPLIED
+    assert await new.query(attempt("a", 5, lane="l")) == (QueryStatus.APPLIED, b'{"attempt":1}')
+    assert (await new.query(attempt("c", 7))).found is QueryStatus.NOT_APPLIED
     assert await old.fence() == (NEW, "n2")
     await outcome_of(new, attempt("d", 8), NEW)
     assert bank.payments() == ["a", "d"]
@@ -48,14 +48,14 @@ async def test_attempts_that_are_ruled_out_are_never_applied_but_later_ones_are(
         assert await old._rule_out(OLD, "n1", attempt(name, number=number))
     for number in (1, 2):
         assert (await outcome_of(old, attempt("a", number=number))).status is AttemptStatus.NOT_ATTEMPTED
-    assert ((await old.query(attempt("a"))).found, bank.ledger().operations) == (Found.NOT_APPLIED, [])
+    assert ((await old.query(attempt("a"))).found, bank.ledger().operations) == (QueryStatus.NOT_APPLIED, [])
     new = await bank.resource(token=NEW)
     await outcome_of(new, attempt("c"), NEW)
     for name, later in [("a", attempt("a", number=3)), ("b", attempt("b", 2))]:
         await new._rule_out(NEW, "n2", attempt(name, number=2))
         await outcome_of(new, later, NEW)
     await new._rule_out(NEW, "n2", attempt("a", number=4))
-    assert await new.query(attempt("a")) == (Found.APPLIED, b'{"attempt":3}')
+    assert await new.query(attempt("a")) == (QueryStatus.APPLIED, b'{"attempt":3}')
     assert (bank.payments(), check_ledger(bank.ledger())) == (["c", "a", "b"], [])
     with pytest.raises(StaleLeader):
         await old._rule_out(OLD, "n1", attempt("d"))
@@ -118,11 +118,11 @@ async def test_sql_that_ends_the_transaction_never_applies_a_command_twice(bank,
     statuses = {(await outcome_of(resource, attempt("a", number=number))).status for number in (1, 2)}
     found = (await resource.query(attempt("a"))).found
     if statement == "ROLLBACK" and bank.driver in ("django", "session", "session+psycopg"):
-        assert (bank.payments(), statuses, found) == ([], {AttemptStatus.DOUBT}, Found.UNKNOWN)
+        assert (bank.payments(), statuses, found) == ([], {AttemptStatus.DOUBT}, QueryStatus.UNKNOWN)
     elif bank.payments():
-        assert (bank.payments(), statuses, found) == (["a"], {AttemptStatus.DOUBT}, Found.UNKNOWN)
+        assert (bank.payments(), statuses, found) == (["a"], {AttemptStatus.DOUBT}, QueryStatus.UNKNOWN)
     else:
-        assert (statuses, found) == ({AttemptStatus.RETRY}, Found.NOT_APPLIED)
+        assert (statuses, found) == ({AttemptStatus.RETRY}, QueryStatus.NOT_APPLIED)
 
 
 @using(*(each for each in DRIVERS if "django" in each or each.split(":")[1].startswith(("session", "connection"))))

@@ -13,7 +13,7 @@ import pytest
 
 from fencepost import ConfigurationError, EffectContext, Outbox, Permanent, ResourceUnavailable, StaleLeader
 from fencepost.base.errors import Outcome
-from fencepost.outbox.resource import AttemptStatus, FenceMode, Found
+from fencepost.outbox.resource import AttemptStatus, FenceMode, QueryStatus
 from fencepost.outbox.state.codec import OMITTED_RESULT
 from fencepost.resources.common.ledger.audit import check_ledger
 from fencepost.resources.postgres.adapter import PostgresResource
@@ -101,7 +101,7 @@ async def test_of_two_attempts_at_once_one_is_applied_at_any_isolation_level(ban
     gate.opened.set()
     one, two, found = await asyncio.gather(*tasks)
     assert (one.result, two.result, two.replayed) == (b'{"attempt":1}', b'{"attempt":1}', True)
-    assert (found.found, bank.payments()) == (Found.APPLIED, ["a"])
+    assert (found.found, bank.payments()) == (QueryStatus.APPLIED, ["a"])
 
 
 @on_postgres
@@ -222,7 +222,7 @@ async def test_an_attempt_times_out_although_the_server_does_not_answer_its_roll
     finally:
         os.kill(stopped[0], signal.SIGCONT)
     assert outcome.status is AttemptStatus.RETRY
-    assert (await resource.query(attempt("a"))).found is Found.NOT_APPLIED
+    assert (await resource.query(attempt("a"))).found is QueryStatus.NOT_APPLIED
 
 
 @using("postgres:psycopg", "postgres:session+asyncpg")

@@ -194,7 +194,7 @@ async def test_a_script_that_waits_lets_other_greenlets_run(bank):
         monkey.patch_all()
         import psycopg
         from fencepost.resources.python.call import run_blocking
-        from fencepost.runtime.application.database.sending import send
+        from fencepost.application.database.sending import send
 
         holder, waiter = (psycopg.connect({bank.url!r}) for _ in range(2))
         holder.execute("SELECT pg_advisory_xact_lock(1)")

@@ -6,7 +6,7 @@ import pytest
 
 from fencepost import ResourceUnavailable
 from fencepost.application.database import ledger
-from fencepost.outbox.resource import AttemptStatus, Found
+from fencepost.outbox.resource import AttemptStatus, QueryStatus
 from fencepost.resources.postgres import connection
 from fencepost.resources.postgres.adapter import PostgresResource
 from fencepost.resources.postgres.effect import PostgresEffect
@@ -21,7 +21,7 @@ async def test_a_standby_is_not_asked_whether_a_command_was_applied(bank):
     resource = await bank.resource()
     with bank.server.as_standby(), pytest.raises(ResourceUnavailable, match="read-only"):
         await resource.query(attempt("a"))
-    assert (await resource.query(attempt("a"))).found is Found.NOT_APPLIED
+    assert (await resource.query(attempt("a"))).found is QueryStatus.NOT_APPLIED
 
 
 @using("postgres:asyncpg")
@@ -38,7 +38,7 @@ async def test_a_commit_that_the_synchronous_standby_lacks_is_no_success(bank, m
         with pytest.raises(ResourceUnavailable):
             await resource.query(attempt("a"))
     monkeypatch.undo()
-    assert ((await resource.query(attempt("a"))).found, bank.payments()) == (Found.APPLIED, ["a"])
+    assert ((await resource.query(attempt("a"))).found, bank.payments()) == (QueryStatus.APPLIED, ["a"])
 
 
 @using("postgres:asyncpg")

@@ -7,7 +7,7 @@ import pytest
 from fencepost import Command, CommandInvalid, ResourceUnavailable, StaleLeader, Wait, WrongCluster
 from fencepost.api.commands import CancelCommand
 from fencepost.jepsen.rigs.nodes import LocalCluster
-from fencepost.outbox.resource import AttemptStatus, Found
+from fencepost.outbox.resource import AttemptStatus, QueryStatus
 
 from ...waiting import eventually_async
 from ..worker.processes import SECRET, WorkerProcess
@@ -28,7 +28,10 @@ async def test_fence_and_ledger_are_kept_when_the_handlers_move_from_a_node_to_w
     with pytest.raises(StaleLeader):
         await outcome_of(node, attempt("d", 4))
     assert leader.absence_is_final
-    assert [(await leader.query(each)).found for each in (first, attempt("d", 4))] == [Found.APPLIED, Found.NOT_APPLIED]
+    assert [(await leader.query(each)).found for each in (first, attempt("d", 4))] == [
+        QueryStatus.APPLIED,
+        QueryStatus.NOT_APPLIED,
+    ]
     assert await leader.forget(NEW, "n2", 2, 1) is True
     assert sorted(each.operation_id for each in bank.ledger().operations) == ["b", "c"]
     await node.claim(NEW._replace(term=3), "n3")

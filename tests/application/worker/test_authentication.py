@@ -11,9 +11,10 @@ from pathlib import Path
 import pytest
 
 from fencepost import ConfigurationError, Worker
+from fencepost.application.worker.app import FILE_VARIABLE
 from fencepost.outbox.resource import AttemptStatus
 from fencepost.resources.service import protocol
-from fencepost.server.process import accepted_secrets as secrets
+from fencepost.server.process import accepted_secrets
 
 from .processes import SECRET
 from .serving import documented_call, execute, leader, outbox_of, served
@@ -63,10 +64,10 @@ def test_app_needs_a_usable_secret(secret: str) -> None:
 async def test_the_workers_secret_can_be_rotated_without_a_restart(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(secrets, "REREAD_S", 0)
+    monkeypatch.setattr(accepted_secrets, "REREAD_S", 0)
     file = tmp_path / "secret"
     file.write_text(f"{SECRET}\r\n", encoding="utf-8-sig")
-    monkeypatch.setenv(secrets.FILE_VARIABLE, str(file))
+    monkeypatch.setenv(FILE_VARIABLE, str(file))
     with closing(Worker(outbox_of(lambda *_: None))) as worker:
         async with (
             served(worker.asgi()) as url,

@@ -16,7 +16,7 @@ import pytest
 from fencepost import Command, Wait
 from fencepost.jepsen.rigs.nodes import LocalCluster
 from fencepost.jepsen.rigs.servers import find_program
-from fencepost.outbox.resource import AttemptStatus, Found
+from fencepost.outbox.resource import AttemptStatus, QueryStatus
 from fencepost.resources.service import adapter
 from fencepost.resources.service.adapter import ServiceEffect
 from fencepost.testing.cluster.local import node_command
@@ -145,7 +145,7 @@ async def test_handlers_run_on_asyncios_own_loop_unless_uvloop_is_asked_for(tmp_
 BATCHING = """
 import time
 import fencepost
-from fencepost.runtime.application.worker import calls
+from fencepost.application.worker import calls
 
 outbox = fencepost.Outbox()
 outbox.handlers("shop", guarantee="keyed")
@@ -196,7 +196,7 @@ async def test_node_sends_the_heads_of_its_lanes_together_and_reports_the_worker
 @pytest.mark.parametrize(
     ("source", "listen", "message"),
     [
-        (RELEASE_1, "0.0.0.0:PORT", "needs a secret"),
+        (RELEASE_1, "0.0.0.0:PORT", "without a credential"),
         (RELEASE_1, "PORT", "is not an address"),
         ("import absent", "127.0.0.1:PORT", "No module named 'absent'"),
         ("outbox = 1", "127.0.0.1:PORT", "is not an Outbox"),
@@ -223,10 +223,10 @@ async def test_a_worker_written_in_node_js_executes_commands(tmp_path: Path, mon
     async with worker, leader(worker.url, effects=effects, secrets=["an-older-shared-secret", SECRET]) as resource:
         await resource.claim(token(1), "n1")
         assert resource.missing_effects == {"refund"}
-        assert (await resource.query(attempt_of({}, effect="charge"))).found is Found.NOT_APPLIED
+        assert (await resource.query(attempt_of({}, effect="charge"))).found is QueryStatus.NOT_APPLIED
         for _ in range(2):
             assert (await execute(resource, {"cents": 5}, effect="charge")).result == b'{"cents":5,"number":1}'
-        assert (await resource.query(attempt_of({}, effect="charge"))).found is Found.APPLIED
+        assert (await resource.query(attempt_of({}, effect="charge"))).found is QueryStatus.APPLIED
         assert (await execute(resource, {"cents": -1}, "b", effect="charge")).status is AttemptStatus.FAILED
         assert (await execute(resource, None, "c", effect="charge")).status is AttemptStatus.UNKNOWN
         assert (await execute(resource, {}, "d", effect="refund")).status is AttemptStatus.NOT_ATTEMPTED

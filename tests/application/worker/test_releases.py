@@ -13,6 +13,7 @@ import pytest
 from fencepost import Command, OutcomeUnknown, Wait
 from fencepost.application.worker import server as worker_server
 from fencepost.jepsen.rigs.nodes import LocalCluster
+from fencepost.transport.door import Door
 from fencepost.transport.http.messages import HttpAnswer
 
 from ...project.documents import blocks
@@ -125,7 +126,7 @@ async def test_a_stopping_server_answers_on_open_and_queued_connections(monkeypa
         return await reader.readuntil(b"\r\n\r\n")
 
     monkeypatch.setattr(worker_server, "LINGER_S", 60)
-    server = worker_server.WorkerServer(HttpAnswer(200, b"").__call__)
+    server = worker_server.WorkerServer(HttpAnswer(200, b"").__call__, Door())
     async with AsyncExitStack() as stack:
         listening = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
         address = listening.getsockname()

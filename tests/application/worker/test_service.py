@@ -25,7 +25,7 @@ from fencepost import (
 )
 from fencepost.base.errors import Outcome
 from fencepost.base.times import FOREVER_NS
-from fencepost.outbox.resource import QUERY_FAILED, AttemptStatus, AttemptWithMetadata, Found
+from fencepost.outbox.resource import QUERY_FAILED, AttemptStatus, AttemptWithMetadata, QueryStatus
 from fencepost.outbox.state.codec import OMITTED_RESULT
 from fencepost.resources.service import adapter
 from fencepost.resources.service.adapter import ServiceEffect
@@ -165,7 +165,7 @@ async def test_query_resolves_a_crashed_naked_effect_and_an_attempt_past_the_hor
     async with service(outbox, "naked") as resource:
         assert (await execute(resource, 7))[:2] == (AttemptStatus.SUCCEEDED, b"7")
         assert (await execute(resource, False)).status is AttemptStatus.UNKNOWN
-        assert (await resource.query(attempt_of(False))).found is Found.NOT_APPLIED
+        assert (await resource.query(attempt_of(False))).found is QueryStatus.NOT_APPLIED
     async with service(outbox, horizon_ns=1) as resource:
         (outcome,) = await resource.execute(token(1), "n1", [attempt_of(None)._replace(age_ns=2)])
         assert outcome.status is AttemptStatus.DOUBT

@@ -9,7 +9,7 @@ import shutil
 
 import pytest
 
-from fencepost import ConfigurationError
+from fencepost import ConfigurationError, NoLeader
 from fencepost.base.errors import StateMismatch
 from fencepost.machines.sqlite import scan
 
@@ -120,10 +120,11 @@ async def test_empty_founders_never_join_an_imported_node(tmp_path, incarnation)
     import_node(cluster, "n1", file)
     try:
         await cluster.start("n2", "n3")
-        await cluster.nodes["n2"].propose("INSERT INTO notes VALUES ('wrong')")
+        with pytest.raises(NoLeader):
+            await cluster.nodes["n2"].propose("INSERT INTO notes VALUES ('wrong')", timeout_s=1)
         await cluster.start("n1")
         await conflicts_of(cluster, "n1")
-        assert cluster.nodes["n1"].status.leader == ""
+        assert [node.status.leader for node in cluster.nodes.values()] == [""] * 3
         await start_over(cluster, file, "n2", "n3")
     finally:
         await cluster.close()

@@ -131,12 +131,20 @@ def say() -> None:
     print(json.dumps({"follow-ups": follow_ups(), "commands": commands}))
 
 
+def confirm() -> None:
+    """The cluster was restored, so its failed and cancelled commands are replaced only on an operator's word."""
+    fp("cluster upgrade")
+    for state in ("failed", "cancelled"):
+        fp(f"command resolve --resource bank --state {state} --as failed --note kontrolliert --yes")
+
+
 def replace() -> None:
     client.pause("bank")
     submit_file("--wait committed", wrong1=1, wrong2=2)
     fp("command cancel --resource bank --search wrong --note Einheit --yes")
     client.resume("bank")
     submit_file("", 8, good=1, bad=-2, worse=-3)
+    confirm()
     corrected = submit_file("--replace failed --replace cancelled", 8, good=1, bad=2, worse=-4, wrong1=100)
     assert corrected["replaced"] == 3, corrected
 
@@ -189,6 +197,7 @@ def go_on() -> None:
         for identity in SELECTED:
             reached(identity, "cancelled")
         refused("the redrive of a replaced command", lambda: client.redrive("bad", not_applied=True))
+        confirm()
         again = submit_file("--replace failed --replace cancelled", good=1, bad=2, worse=4, wrong1=100, wrong2=200)
         assert (again["replayed"], again["replaced"]) == (3, 2), again
         wanted = ["bad", "bad~r1", "good", "worse", "worse~r1", "worse~r2", "wrong1~r1", "wrong2~r1", *UNFINISHED]

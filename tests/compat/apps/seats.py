@@ -243,7 +243,7 @@ async def fill(client: Client, kept: str) -> None:
 
 
 async def fill_busy(client: Client) -> None:
-    """A backup with enqueued commands that have no index yet: the chunks `E` in docs/reference/encodings.md."""
+    """A backup with enqueued commands that have no index yet: the chunks `E` in docs/contributing/encodings.md."""
     async with started(3) as node:
         await client.pause("mail")
         for news in range(20):

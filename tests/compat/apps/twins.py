@@ -18,7 +18,7 @@ PEERS = {"n1": "127.0.0.1:26092", "n2": "127.0.0.1:26093"}
 CLIENTS = {"n1": "127.0.0.1:26192", "n2": "127.0.0.1:26193"}
 ELECTION_S = 2
 RESENT = b"fpe\x01\x94"
-"""How the entry of a proposal begins that its node has sent again; see docs/reference/encodings.md."""
+"""How the entry of a proposal begins that its node has sent again; see docs/contributing/encodings.md."""
 
 
 def started(name: str) -> Node:

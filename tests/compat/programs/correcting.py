@@ -1,4 +1,4 @@
-"""Since 0.8.0: an export is checked, paid, corrected and stopped, and a cluster is restored with a hold."""
+"""An export is checked, paid, corrected and stopped, and a cluster is restored with a hold."""
 
 import csv
 import json

@@ -1,4 +1,4 @@
-"""Since 0.6.0: machines on disk, versions, the commands that a machine enqueues, and the test kit for all of these."""
+"""Machines on disk, versions, the commands that a machine enqueues, and the test kit for all of these."""
 
 import asyncio
 import json

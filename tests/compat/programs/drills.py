@@ -1,4 +1,4 @@
-"""Since 0.7.0: a restore drill, the details of losses, and new rows that have the ids of lost ones."""
+"""A restore drill, the details of losses, and new rows that have the ids of lost ones."""
 
 import json
 import os

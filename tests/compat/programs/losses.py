@@ -1,4 +1,4 @@
-"""Since 0.6.0: the commands and the route for a failover, failed follow-ups, new flags, and tables of version 3."""
+"""The commands and the route for a failover, failed follow-ups, new flags, and tables of version 3."""
 
 import asyncio
 import json

@@ -1,4 +1,4 @@
-"""Since 0.7.0: version 4 of the tables, by the names that users' migrations and scripts hold."""
+"""Version 4 of the tables, by the names that users' migrations and scripts hold."""
 
 import os
 import shlex

@@ -1,4 +1,4 @@
-"""Since 0.7.0: ``fencepost machine``, ``on_error``, ``hold_version``, timers, SQLAlchemy and ``on_connect``."""
+"""``fencepost machine``, ``on_error``, ``hold_version``, timers, SQLAlchemy and ``on_connect``."""
 
 import asyncio
 import json

@@ -1,4 +1,4 @@
-"""Since 0.8.0: apply on the leader, with Alembic and Django; a client's proposals, priorities and a last snapshot."""
+"""Apply on the leader, with Alembic and Django; a client's proposals, priorities and a last snapshot."""
 
 import asyncio
 import os

@@ -1,4 +1,4 @@
-"""Since 0.8.0: a Log on its node, from both clients and from the command line."""
+"""A Log on its node, from both clients and from the command line."""
 
 import asyncio
 import json

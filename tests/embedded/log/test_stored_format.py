@@ -7,7 +7,7 @@ from fencepost.machines.sqlite.statements import fingerprint
 
 
 def test_proposals_have_these_bytes_results_and_rows(tmp_path):
-    (log := Log(tmp_path / "log.db")).open()
+    (log := Log(tmp_path / "log.db")._machine).open()
     proposals, results = codecs_of(log)
     for index, (proposal, result) in enumerate(
         [

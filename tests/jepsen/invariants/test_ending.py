@@ -65,7 +65,7 @@ def leave_a_job(it: Scene) -> None:
 
 
 def leave_a_waiter(it: Scene) -> None:
-    it.follower.node.service._done_waiters[7] = []
+    it.follower.node.submissions._done_waiters[7] = []
 
 
 def forget_a_sync(it: Scene) -> None:

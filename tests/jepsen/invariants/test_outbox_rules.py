@@ -6,8 +6,6 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
-import pytest
-
 from fencepost.base.token import FencingToken
 from fencepost.jepsen.invariants.outbox.rules import OutboxRules
 from fencepost.outbox.state.codec import (
@@ -133,9 +131,8 @@ def take_over_cancelled_command(feed: Feed) -> None:
     feed.activate(NEW)
 
 
-@pytest.mark.parametrize(("level", "state"), [(2, "in-doubt"), (3, "committed")])
-def test_new_leader_retries_a_cancelled_fenced_command_from_feature_level_3_on(level: int, state: str) -> None:
-    with begun(level=level) as feed:
+def test_new_leader_puts_a_cancelled_fenced_command_in_doubt() -> None:
+    with begun() as feed:
         take_over_cancelled_command(feed)
         assert feed.own._replay is not None
-        assert feed.own._replay.machine.commands["one"].state == state
+        assert feed.own._replay.machine.commands["one"].state == "in-doubt"

@@ -23,7 +23,7 @@ def test_effects_out_of_order_and_lost_submissions_are_found() -> None:
     with scene() as it:
         it.world.submitted |= {name: Command(name, "ledger", "credit", "lane", b"{}") for name in "abc"}
         it.tell(SubmissionOrder, call_with(it, "c"))
-        it.ledger.redriven.add("a")
+        it.ledger.moved.add("a")
         it.tell(SubmissionOrder, call_with(it, "a"))
         with it.breaks(SubmissionOrder, "'b' was submitted before 'c'"):
             it.tell(SubmissionOrder, call_with(it, "b"))

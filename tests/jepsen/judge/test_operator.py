@@ -22,7 +22,8 @@ def clock(monkeypatch):
     return clock
 
 
-def test_order_that_is_placed_during_a_redrive_is_awaited_after_the_redriven_ones(clock):
+@pytest.mark.parametrize(("lacks", "order"), [((), [1, 2, 3, 4]), (("safe-defaults",), [3, 2, 1, 4])])
+def test_order_that_is_placed_during_a_redrive_is_awaited_after_the_redriven_ones(clock, lacks, order):
     evidence = Evidence({}, {}, [], period_s=1000)
 
     def place(ticket):
@@ -37,11 +38,13 @@ def test_order_that_is_placed_during_a_redrive_is_awaited_after_the_redriven_one
         place(ticket)
     dead = [{"id": f"mail-{ticket}", "effect": "mail", "follows": None} for ticket in (1, 2)]
     form = SimpleNamespace(
-        lines=lambda *_: dead, command_line=lambda *words, timeout_s: words, processes=SimpleNamespace(run=redrive)
+        lines=lambda *_: dead,
+        command_line=lambda *words, timeout_s: words,
+        processes=SimpleNamespace(run=redrive, product=SimpleNamespace(lacks=lacks)),
     )
     site = form, SimpleNamespace(tables=lambda: Tables(evidence.rows, [], [])), None
     operator.Operator(*site, judge.Judge(evidence, *site, print), print).attend("command list --state dead")
-    assert [each.ticket for each in evidence.waiting(clock.time()) if each.effect == "mail"] == [3, 2, 1, 4]
+    assert [each.ticket for each in evidence.waiting(clock.time()) if each.effect == "mail"] == order
 
 
 def test_every_lost_renewal_is_awaited_even_if_a_later_one_has_taken_effect():

@@ -1,7 +1,6 @@
 """The judge catches faults that are planted in real processes, and passes the same plans without them."""
 
 import sys
-from dataclasses import replace
 
 import pytest
 
@@ -19,8 +18,7 @@ MAIL_LOSES_RESPONSES = Plan(10, "cluster", "sqlite", "steady", ("failing_custome
 BOOKING_DIES = Plan(0, "single", "postgres", "busy", ("handler_raises",), attempts=3)
 MAIL_HANGS = Plan(2, "single", "sqlite", "quiet", ("handler_hangs",))
 FAILOVER = Plan(0, "single", "postgres", "steady", ("failover",))
-HELD_RESTORE = Plan(0, "single", "sqlite", "steady", ("restores",), keep_rows=False, restores=1)
-PLAIN_RESTORE = replace(HELD_RESTORE, hold=False)
+RESTORE = Plan(0, "single", "sqlite", "steady", ("restores",), keep_rows=False, restores=1)
 
 
 def mutant(name):
@@ -49,7 +47,7 @@ FAULTS = {
     "lanes are ignored": (MAIL_HANGS, NO_LANES, r"rule 1: \S+ overtook"),
     "cancellations do not reach the log": (
         CALM,
-        changed("runtime.sources.cancellations", "Cancellations._cancels", "dict.fromkeys(names)", "()"),
+        changed("sources.cancellations", "Cancellations._cancels", "dict.fromkeys(names)", "()"),
         r"rule 1: charge-\d+ took effect after a timely cancellation",
     ),
     "endings are not reported back": (CALM, mutant("on_end is not recorded"), r"rule 2: \S+ has stood still"),
@@ -64,12 +62,12 @@ FAULTS = {
         r"rule 4: the effect of \S+ is lost, but is not listed",
     ),
     "a restore renames follow-ups": (
-        PLAIN_RESTORE,
+        RESTORE,
         changed("outbox.state.follow_up_ids", "new_follow_up_id", "state.level >= STABLE_IDS_LEVEL", "False"),
         r"rule 1: (order \d+ was refunded, and is paid again|charged-\d+ took effect 2 times)",
     ),
     "the hold does not hold": (
-        HELD_RESTORE,
+        RESTORE,
         changed("storage.directory.formatting", "Identity.is_held.fget", "not self.released", "False"),
         r"rule 1: \S+ took effect during the hold",
     ),
@@ -93,10 +91,11 @@ def test_same_plan_passes_without_the_fault(plan, tmp_path):
 
 
 def test_crash_in_an_earlier_event_is_not_taken_for_a_refusal_to_start(tmp_path):
-    run(Plan(1, "single", "sqlite", "steady", ("handler_kills", "restore_drill")), Product(sys.executable), tmp_path)
-    crash, drill = (tmp_path / "judge.log").read_text().split("event: restore_drill")
+    events = "handler_kills", "accept_older_copies"
+    run(Plan(1, "single", "sqlite", "steady", events), Product(sys.executable), tmp_path)
+    crash, repair = (tmp_path / "judge.log").read_text().split("event: accept_older_copies")
     assert "and is restarted" in crash
-    assert "cluster accept" in drill
+    assert "operator: cluster " in repair
 
 
 def test_shop_uses_every_option_of_this_release():

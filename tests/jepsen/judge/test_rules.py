@@ -36,15 +36,14 @@ def shop(applied):
 
 
 MOVED = {Exemption.REDRIVEN, Exemption.REDONE, Exemption.RESUBMITTED}
-MISSED = {Exemption.CANCELLATION_FORGOTTEN, Exemption.OLD_PRIMARY_READ}
+MISSED = {Exemption.OLD_PRIMARY_READ}
 
 
 @pytest.mark.parametrize(
     ("applied", "fault", "excuses"),
     [
-        ("charged-1 charged-1", "charged-1 took effect 2 times", {Exemption.ENDED_AGAIN}),
-        ("charged-1 charged-1 charged-1", "charged-1 took effect 3 times", set()),
-        ("ship-1 ship-1", "ship-1 took effect 2 times", {Exemption.ENDED_AGAIN}),
+        ("charged-1 charged-1", "charged-1 took effect 2 times", set()),
+        ("ship-1 ship-1", "ship-1 took effect 2 times", set()),
         ("misbooked-5", "charge-5 is booked on another customer's order", set()),
         ("charge-4 charge-1", "charge-4 overtook charge-1", MOVED),
         ("charged-4 charged-1", "charged-4 overtook charged-1", MOVED),
@@ -71,7 +70,7 @@ def test_refunded_order_must_not_be_paid_again(exemption):
     assert not list(wrong_effects(evidence))
     evidence.rows[1] = evidence.rows[1]._replace(paid=True)
     evidence.exempt[exemption][work("charged-1")] = 1
-    assert any(wrong_effects(evidence)) != (exemption is Exemption.ENDED_AGAIN)
+    assert any(wrong_effects(evidence))
 
 
 def test_finished_work_must_not_be_listed_or_reported_as_in_doubt():
@@ -126,8 +125,7 @@ def test_no_exemption_excuses_work_that_was_never_done(exemption):
     evidence = shop("mail-1")
     unfinished = set(evidence.unfinished())
     evidence.exempt[exemption].update(map(work, ["mail-1", "mail-4", "charge-4", "book-4", "renew-1"]))
-    excused = {work("mail-1")} if exemption is Exemption.REPORTED_BY_DRILL else set()
-    assert set(evidence.unfinished()) == unfinished - excused
+    assert set(evidence.unfinished()) == unfinished
 
 
 @pytest.mark.parametrize(

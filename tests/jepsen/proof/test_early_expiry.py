@@ -10,11 +10,11 @@ from fencepost.outbox.state import retention
 pytestmark = pytest.mark.slow
 
 
-def retried(*, wrong_clocks, after_s, ahead_s=3600):
+def retried(*, wrong_clocks, after_s, ahead_s=3600, level=8):
     """Submit a command, set clocks ahead, and submit the command again. The retention is ten seconds."""
     plan = plan_of(1, SHORT, nodes=3)
     settings = {"retention_s": 10, "skew_s": 0, "resources": "naked", "failing": 0, "think_ms": 3000}
-    settings |= {"heartbeat_ms": 100, "election_timeout_ms": 500}
+    settings |= {"heartbeat_ms": 100, "election_timeout_ms": 500, "level": level}
     run = Run(plan._replace(faults=(), hard_state="", settings=plan.settings | settings, safety_ns=20 * SECOND))
     for at_s in (3, 3 + after_s):
         run.world.later(int(at_s * SECOND), lambda: run.stage.other_client().submit("twice", resource="naked"))
@@ -26,6 +26,10 @@ def retried(*, wrong_clocks, after_s, ahead_s=3600):
 
 def test_run_ends_without_a_violation_if_most_clocks_have_made_the_cluster_forget():
     assert retried(wrong_clocks=2, after_s=7) == (None, 1)
+
+
+def test_from_level_9_not_even_most_clocks_make_an_id_new():
+    assert retried(wrong_clocks=2, after_s=7, level=9) == (None, 0)
 
 
 def test_one_wrong_clock_neither_makes_the_cluster_forget_nor_excuses_a_repeated_effect():

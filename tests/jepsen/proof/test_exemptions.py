@@ -75,17 +75,9 @@ def test_client_gets_addresses_only_if_it_was_given_and_has_discovered_no_member
         assert [each.address for each in endpoints] == ["client-of-n2:1", "client-of-n3:1"]
 
 
-@pytest.mark.parametrize(
-    ("level", "name", "is_excused"),
-    [
-        pytest.param(4, "delivered", True, id="a backup without a stamp"),
-        pytest.param(6, "delivered", False, id="a backup with a stamp"),
-        pytest.param(4, "waiting", False, id="the cancellation is in the backup"),
-        pytest.param(4, "by an operator", False, id="the source never had the cancellation"),
-    ],
-)
-def test_earlier_cancellation_may_be_listed_only_if_it_had_left_a_backup_without_a_stamp(level, name, is_excused):
-    with World(1, 1, source=True, level=level) as world:
+@pytest.mark.parametrize("name", ["delivered", "waiting", "by an operator"])
+def test_cancellation_from_before_the_backup_may_not_be_listed(name):
+    with World(1, 1, source=True) as world:
         stage, database = Stage(world), world.database
         world.start_all()
         leader = world.elect()
@@ -96,4 +88,4 @@ def test_earlier_cancellation_may_be_listed_only_if_it_had_left_a_backup_without
         database.cancelled["by an operator"] = False
         database.restore(database.backup())
         loss = CommandLoss(1, Lost.CANCELLATION, name, SOURCE, LossStatus.OPEN, 0)
-        assert TrueLosses(stage.properties.ledger)._has_happened(leader.machine, loss) == is_excused
+        assert not TrueLosses(stage.properties.ledger)._has_happened(leader.machine, loss)

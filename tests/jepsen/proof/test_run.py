@@ -90,16 +90,16 @@ def test_cluster_continues_after_a_disaster(kind: str) -> None:
     assert [node.directory.incarnation for node in run.world.members()] == [2, 2, 2]
 
 
-def happened(nodes: int, *faults: tuple[str, dict], level: int = 6) -> set[str]:
+def happened(nodes: int, *faults: tuple[str, dict]) -> set[str]:
     """Run these faults two seconds apart, and return the kinds that took effect."""
-    focus = Focus("source.restore", {"level": level, "resources": "ledger", "think_ms": 3000}, nodes=nodes)
+    focus = Focus("source.restore", {"level": 8, "resources": "ledger", "think_ms": 3000}, nodes=nodes)
     timed = tuple(Fault((4 + 2 * place) * SECOND, *fault) for place, fault in enumerate(faults))
     result, _ = run_plan(plan_of(1, BRIEF, focus=focus)._replace(hard_state="", safety_ns=9 * SECOND, faults=timed))
     assert result.failure is None, result.failure and result.failure.text
     return set(result.faults)
 
 
-@pytest.mark.parametrize(("nodes", "level"), [(1, 5), (1, 6), (3, 6)])
+@pytest.mark.parametrize("nodes", [1, 3])
 @pytest.mark.parametrize(
     "fault",
     [
@@ -110,8 +110,8 @@ def happened(nodes: int, *faults: tuple[str, dict], level: int = 6) -> set[str]:
         ("source.restore", {"to": "idle-standby", "effects": 1, "nodes": "running", "cancel": 0, "pick": 0}),
     ],
 )
-def test_what_a_log_or_a_database_has_forgotten_is_noticed_and_repaired(nodes, level, fault) -> None:
-    assert fault[0] in happened(nodes, fault, level=level)
+def test_what_a_log_or_a_database_has_forgotten_is_noticed_and_repaired(nodes, fault) -> None:
+    assert fault[0] in happened(nodes, fault)
 
 
 def test_disk_that_is_damaged_and_then_wiped_owes_no_log() -> None:

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from ...sources.recovering import working_shop
 from .observers import SECOND, running_world
 from .scripted_run import run_script
 
@@ -54,3 +55,13 @@ def test_digest_depends_on_seed_and_workload() -> None:
     first, again, other_seed, other_job = digests
     assert first == again
     assert len({first, other_seed, other_job}) == 3
+
+
+def test_a_release_waits_for_no_real_thread(monkeypatch) -> None:
+    """Virtual time would run on while such a thread waits for the processor."""
+    started = []
+    monkeypatch.setattr("threading.Thread.start", lambda thread: started.append(thread.name))
+    with working_shop() as shop:
+        shop.recover(shop.incarnation + 1)
+        shop.work()
+        assert (started, shop.releaser.is_done) == ([], True)

@@ -27,7 +27,9 @@ def test_fence_refuses_old_incarnation_and_accepts_new() -> None:
             entropy=host.chance.randbytes,
         )
         world.start(name)
-        world.run_until(lambda: world.hosts[name].node is not None and world.node(name).active)
+        world.run_until(lambda: (node := world.hosts[name].node) and node.effects.acting)
+        world.client().call("cluster.release", at=name)
+        world.run_until(lambda: world.node(name).active)
         new = world.node(name)
         assert (new.directory.incarnation, old.directory.incarnation) == (2, 1)
         assert old.leads, "it still has a majority of the old voters"

@@ -5,12 +5,12 @@ from __future__ import annotations
 from contextlib import contextmanager
 
 import pytest
+from structlog.testing import capture_logs
 
 from fencepost.jepsen.sim.node import peer_address
 from fencepost.jepsen.sim.world import World
 from fencepost.outbox.status import Severity
 from fencepost.raft.core.configuration import Change, ChangeKind
-from fencepost.transport.wire.founders import NEW_FOR_NS
 from fencepost.transport.wire.history import RIVAL_SILENCE_NS
 
 from .observers import SECOND
@@ -81,17 +81,17 @@ def test_founders_stop_for_good_when_they_meet_a_node_that_ran_alone():
         assert (world.elect().raft.configuration.voters, causes(world.elect())) == (("n1", "n2", "n3"), {})
 
 
-def test_founders_that_elected_a_leader_while_the_older_node_was_down_stop_when_it_returns():
+def test_founders_wait_while_the_older_node_is_down_and_stop_when_it_returns():
     with older_cluster() as world:
         world.kill("n1")
-        found(world, ("n1", "n2", "n3"), "n2", "n3")
-        assert len(leaders(world)) == 1, "nothing could tell them"
+        with capture_logs() as logs:
+            found(world, ("n1", "n2", "n3"), "n2", "n3")
+        assert [(each.raft.current_term, each.history.status().awaited) for each in world.up()] == [(0, ["n1"])] * 2
+        reason = "a new cluster's first election needs every voter, and waits for n1"
+        assert [each["reason"] for each in logs if each["event"] == "first_election_waits"] == [reason] * 2
+        assert world.node("n2").readiness({})["leader"].detail == f"knows no leader: {reason}"
         restart(world, "n1")
         assert gave_up(world) == ["n2", "n3"]
-        assert causes(world.node("n1"))["history-conflict"] is Severity.DEGRADED
-        restart(world, "n2")
-        assert "requests that were acknowledged" in world.hosts["n2"].refused.message
-        assert world.hosts["n2"].refused.next_step.startswith("choose which cluster to keep")
         for name in ("n2", "n3"):
             join(world, name)
         assert causes(world.elect()) == {}
@@ -108,12 +108,11 @@ def test_nodes_that_each_ran_alone_fail_their_health_once_they_are_peers():
         assert [causes(each).get("history-conflict") for each in world.up()] == [Severity.DEGRADED] * 2
 
 
-@pytest.mark.parametrize("restarted", [False, True])
-def test_two_established_clusters_both_fail_their_health_until_one_is_stopped(restarted):
+@pytest.mark.usefixtures("majority_founds")
+def test_two_established_clusters_both_fail_their_health_until_one_is_stopped():
     with older_cluster() as world:
         world.kill("n1")
         found(world, ("n1", "n2", "n3"), "n2", "n3")
-        restart(world, "n2", "n3") if restarted else world.run_for(NEW_FOR_NS)
         restart(world, "n1")
         world.run_for(2 * RIVAL_SILENCE_NS)
         assert [causes(each)["history-conflict"] for each in leaders(world)] == [Severity.DEGRADED] * 2
@@ -135,6 +134,7 @@ def test_only_member_does_not_dial_a_peer_that_it_has_removed():
         assert (world.node("n1").transport.links(), causes(world.node("n1"))) == ({}, {})
 
 
+@pytest.mark.usefixtures("majority_founds")
 def test_leader_reports_a_second_cluster_that_only_a_follower_meets():
     with older_cluster(3) as world:
         follower = next(name for name in world.names if name != world.elect().name)
@@ -155,6 +155,7 @@ def test_node_that_joined_refuses_the_founders_of_another_cluster():
         assert world.node("n2").directory.known_instances().keys() == {"n1"}
 
 
+@pytest.mark.usefixtures("majority_founds")
 def test_node_that_joined_admits_a_first_voter_that_starts_late():
     with World(1, 3) as world:
         restart(world, "n1", "n2")
@@ -168,16 +169,17 @@ def test_node_that_joined_admits_a_first_voter_that_starts_late():
         assert world.node("n4").transport.greeted(hello).node_id == "n4"
 
 
-@pytest.mark.parametrize("level", [0, 1])
-def test_member_that_starts_alone_by_mistake_does_not_stop_the_others(level):
-    """Its cluster is the younger one. At level 1, no founding is recorded, so neither is known to be older."""
-    with World(1, 3, **({"level": level} if level else {})) as world:
+@pytest.mark.usefixtures("majority_founds")
+def test_member_that_starts_alone_by_mistake_does_not_stop_the_others():
+    """Its cluster is the younger one."""
+    with World(1, 3) as world:
         restart(world, "n2", "n3")
         world.hosts["n1"].voters = ("n1",)
         restart(world, "n1")
         assert (len(world.up()), len(leaders(world))) == (3, 2)
 
 
+@pytest.mark.usefixtures("majority_founds")
 def test_member_with_other_peers_is_told_to_correct_them():
     with World(1, 3) as world:
         restart(world, "n1", "n2")
@@ -190,3 +192,42 @@ def test_member_with_other_peers_is_told_to_correct_them():
         world.hosts["n3"].voters = world.first_members
         restart(world, "n3")
         assert (world.settled(), causes(world.elect())) == (True, {})
+
+
+def test_empty_majority_waits_and_is_excluded_by_the_node_with_the_data_until_its_volumes_are_back():
+    with older_cluster(3) as world:
+        origin = world.node("n1").history.status().origin
+        for name in world.names:
+            world.kill(name)
+        volumes = {name: world.hosts[name].disk.copy() for name in ("n2", "n3")}
+        for name in volumes:
+            world.hosts[name].disk.wipe()
+        restart(world, *volumes)
+        assert [(each.raft.current_term, each.history.status().awaited) for each in world.up()] == [(0, ["n1"])] * 2
+        restart(world, "n1")
+        assert ([bool(each.history.status().excluded) for each in world.up()], leaders(world)) == ([0, 1, 1], [])
+        for name, volume in volumes.items():
+            world.kill(name)
+            world.hosts[name].disk.restore(volume)
+            restart(world, name)
+        assert (world.elect().history.status().origin, causes(world.elect())) == (origin, {})
+
+
+def test_founder_may_start_over_on_an_empty_directory_before_the_first_election():
+    with World(1, 3) as world:
+        restart(world, "n1", "n2")
+        world.kill("n2")
+        world.hosts["n2"].disk.wipe()
+        restart(world, "n2", "n3")
+        assert (world.settled(), causes(world.elect())) == (True, {})
+
+
+@pytest.mark.parametrize("dies", ["leader", "follower"])
+@pytest.mark.parametrize("seed", range(3))
+def test_majority_goes_on_if_a_voter_dies_for_good_as_the_first_leader_is_elected(seed, dies):
+    with World(seed, 3) as world:
+        world.start_all()
+        world.run_until(lambda: any(each.raft.log.last_index for each in world.up()))
+        world.cut_power(next(each.name for each in world.up() if bool(each.raft.log.last_index) == (dies == "leader")))
+        restart(world, *(each.name for each in world.up()))
+        assert world.elect().raft.commit_index

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from fencepost.jepsen.proof.releasing import release
 from fencepost.jepsen.sim.node import DATA_DIRECTORY, peer_address
 from fencepost.jepsen.sim.world import World
 from fencepost.raft.core.configuration import Change, ChangeKind
@@ -75,6 +76,7 @@ def test_wiped_majority_stays_excluded_after_the_survivor_has_stopped():
             assert "n1 knows it with another data directory" in node.readiness({})["history"].detail
 
 
+@pytest.mark.usefixtures("majority_founds")
 def test_second_cluster_stops_when_the_survivor_returns():
     with running_world() as world:
         world.kill("n1")
@@ -110,6 +112,7 @@ def test_wiped_nodes_do_not_found_the_first_incarnation_again():
         recover(world, "n1")
         world.start("n1", after_ns=0)
         wipe(world, "n2", "n3")
+        release(world)
         assert (excluded(world), world.elect().name) == (["n2", "n3"], "n1")
         assert world.node("n1").transport.links() == {}, "the recovered node's settings still name the lost ones"
 
@@ -122,6 +125,7 @@ def test_recovered_copy_of_one_node_does_not_exclude_the_others():
         assert conflicts(world, "n2") == ["n1"]
 
 
+@pytest.mark.usefixtures("majority_founds")
 def test_founder_that_missed_the_first_founding_is_refused_after_the_second():
     with World(1) as world:
         restart(world, "n1", "n2")
@@ -145,7 +149,7 @@ def test_node_that_joined_one_recovery_refuses_the_other():
         restart(world, "n1", "n4")
         world.kill("n1")
         restart(world, "n2", "n4")
-        assert "from the forced recovery of n1" in world.node("n2").history.status().conflicts["n4"]
+        assert "with the forced recovery of n1" in world.node("n2").history.status().conflicts["n4"]
         assert world.node("n4").raft.configuration.voters == ("n1",)
 
 
@@ -236,11 +240,9 @@ def test_record_corrects_the_first_contact_of_a_node_that_waited_to_join(leads):
         assert (excluded(world), conflicts(world, "n4"), world.settled()) == ([], [], True)
 
 
-def test_instances_are_recorded_from_level_5_and_anew_in_each_incarnation():
-    with World(1, level=4) as world:
+def test_instances_are_recorded_anew_in_each_incarnation():
+    with World(1) as world:
         restart(world, *world.names)
-        assert b"instances" not in world.elect().applier.cluster.snapshot()[0]
-        world.client().call("cluster.upgrade")
         world.run_for(LONG)
         assert world.node("n1").applier.cluster.instances(1) == instances(world)
         world.kill("n2")

@@ -142,9 +142,8 @@ def test_partition_can_be_set_before_nodes_start() -> None:
     with World(3, 3) as world:
         world.network.partition(["n1"], ["n2", "n3"])
         world.start_all()
-        assert world.elect().name in ("n2", "n3")
         world.run_for(10 * SECOND)
-        assert world.node("n1").raft.leader == ""
+        assert [node.history.awaited() for node in world.up()] == [["n2", "n3"], ["n1"], ["n1"]]
 
 
 def test_restarted_node_is_dialled_without_backoff() -> None:

@@ -102,7 +102,7 @@ async def test_the_log_is_compacted_while_the_state_cannot_be_copied_and_status_
         await pass_time(2)
         await deposit(first, 50)
         assert first._started.server.raft.log.first_index > 30
-        assert "not now" in first.status.snapshot_error
+        assert "could not be copied" in first.status.snapshot_error
         cluster.files["n1"].hooks.clear()
         assert await cluster.nodes["n2"].read(int, timeout_s=120) == 55
         assert not first.status.snapshot_error

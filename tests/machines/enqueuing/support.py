@@ -118,12 +118,14 @@ class Shop:
         """A copy of the simulated disk of a lone node."""
         return self.cluster.nodes["n1"]._platform.disk.after_kill()
 
-    async def restore(self, saved, *, hold=False):
+    async def restore(self, saved, *, release=True):
         disk = self.cluster.nodes["n1"]._platform.disk
         await self.cluster.stop("n1")
         disk.restore(saved)
-        force_recovery(self.cluster.folder / "n1", lambda plan: plan.configuration, hold=hold, disk=disk)
+        force_recovery(self.cluster.folder / "n1", lambda plan: plan.configuration, disk=disk)
         await self.cluster.start()
+        if release:
+            await self.client.release_cluster()
 
     async def propose(self, change, **options):
         return await self.cluster.nodes[await self.cluster.leader()].propose(change, **options)

@@ -10,14 +10,12 @@ from dataclasses import asdict, dataclass
 import pytest
 
 from fencepost import Busy, Command, CommandFailed, Outbox, OutcomeUnknown, ProposalRejected, SqliteMachine, enqueue
-from fencepost.api.cluster import UpgradeCluster
-from fencepost.api.handlers.levels import FeatureLevels
 from fencepost.base.errors import WrongState
 from fencepost.outbox.dispatch.follow_ups import FollowUps
 
 from ...embedded.upgrades import cli
 from ...waiting import eventually_async
-from ..disk.support import pass_time, simulated
+from ..disk.support import simulated
 from .support import Cancel, Pay, Payout, Shop, both
 
 pytestmark = pytest.mark.slow
@@ -103,6 +101,21 @@ async def test_no_attempt_starts_after_a_cancellation(guarantee, monkeypatch):
             await later.result()
         await shop.propose(Pay("bob", id="now", then="cancel"))
         assert (await shop.endings(), shop.paid) == ([["later", "cancelled", "ann"], ["now", "cancelled", "bob"]], [])
+
+
+@pytest.mark.parametrize(("in_s", "first"), [(3600, "cancelled"), (0, "succeeded")])
+@simulated
+async def test_a_command_under_a_cancelled_id_is_a_dead_letter_and_no_repeat(in_s, first):
+    async with (shop := Shop()).running(1):
+        for _ in range(2):
+            command = await shop.command(Pay("ann", id="a", in_s=in_s))
+        if not in_s:
+            await command.result()
+        await shop.propose(Cancel("a"))
+        with pytest.raises(CommandFailed, match="'a' cannot be used again after its cancellation"):
+            await (await shop.command(Pay("ann", id="a"))).result()
+        assert [state for _, state, _ in await shop.endings()] == [first, "dead"]
+        assert (await shop.causes(), shop.paid) == (["dead"], ["a"] * (first == "succeeded"))
 
 
 @pytest.mark.parametrize(
@@ -222,6 +235,7 @@ async def test_after_a_restore_a_waiting_cancellation_is_not_certain_and_default
         said = await cli(cluster, "snapshot", "restore", tmp_path / "backup", cluster.folder / "n1", "-o", "json")
         assert "machine that may have been executed since: 1" in said
         await cluster.start()
+        await shop.client.release_cluster()
         await (await shop.command(Pay("bob"))).result()
         assert (shop.state("n1").commands["a"].state, len(set(shop.paid))) == ("in-doubt", 2)
 
@@ -245,6 +259,7 @@ async def test_after_a_restore_a_repeated_ending_does_not_run_its_naked_command_
         shutil.rmtree(cluster.folder)
         await cli(cluster, "snapshot", "restore", tmp_path / "backup", cluster.folder / "n1")
         await cluster.start()
+        await shop.client.release_cluster()
         await shop.client.resume("state-machine")
         await shop.propose(Pay("bob", id="new", in_s=-3600))
         await eventually_async(lambda: "fee-new" in shop.paid)
@@ -290,22 +305,6 @@ async def test_a_command_of_an_undefined_effect_waits_and_is_reported():
         assert await eventually_async(shop.causes) == ["undefined"]
         command = await shop.client.get("r")
         assert (command.state, command.payload, command.metadata) == ("committed", '{"to":"ann"}', {"k": "v"})
-
-
-@pytest.mark.parametrize("level", [1, 5])
-@simulated
-async def test_commands_wait_for_the_upgrade_of_an_older_cluster(level, monkeypatch):
-    monkeypatch.setattr(FeatureLevels, "_common_level", lambda self: level)
-    async with (shop := Shop()).running(1) as cluster:
-        await shop.propose(Pay("ann", id="a"))
-        await cluster.nodes["n1"].snapshot()
-        await cluster.restart()
-        await cluster.leader()
-        await pass_time(3)
-        [finding] = [each for each in await cluster.outboxes["n1"].findings() if each.subject == "cluster"]
-        assert (finding.remedy, shop.paid) == ("fencepost cluster upgrade", [])
-        await cluster.nodes["n1"]._started.connection.ask(UpgradeCluster())
-        assert (await shop.endings(), await shop.causes()) == ([["a", "succeeded", "ann"]], [])
 
 
 @simulated

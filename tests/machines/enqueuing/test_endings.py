@@ -40,6 +40,7 @@ async def waiting_ending(shop, attempts):
     return found[0]
 
 
+@pytest.mark.usefixtures("majority_founds")
 @simulated
 async def test_a_new_cluster_that_lacks_a_founder_raises_its_level_for_on_end_without_a_warning():
     shop = Shop()
@@ -51,17 +52,6 @@ async def test_a_new_cluster_that_lacks_a_founder_raises_its_level_for_on_end_wi
             assert await (await shop.command(Pay("ann"))).result() == "paid ann"
             assert await shop.causes() == []
     assert [each for each in logs if each["event"] == "resource_blocked"] == []
-
-
-async def test_a_cluster_that_needs_an_upgrade_for_on_end_warns():
-    shop = Shop()
-    cluster = Cluster(1, machine=shop.machine, outbox=shop.outbox, config="")
-    file = cluster.config_file("n1")
-    file.write_text(file.read_text().replace("[cluster]", "[cluster]\ninitial_level = 2"))
-    with capture_logs() as logs:
-        async with cluster:
-            blocked = await eventually_async(lambda: [each for each in logs if each["event"] == "resource_blocked"])
-    assert blocked[0]["reason"].endswith("fencepost cluster upgrade")
 
 
 @both

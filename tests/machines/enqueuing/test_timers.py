@@ -14,15 +14,12 @@ import pytest
 from structlog.testing import capture_logs
 
 from fencepost import ApplyContext, ConfigurationError, Outbox, enqueue_cancel
-from fencepost.api.cluster import UpgradeCluster
-from fencepost.api.handlers.levels import FeatureLevels
-from fencepost.api.hold import ReleaseCluster
 from fencepost.cli.root import fencepost
 from fencepost.machines.applying.endings import Deliveries
 from fencepost.outbox.dispatch.dispatcher import Dispatcher
 from fencepost.outbox.state.command_state import CommandState
 from fencepost.resources.common.handlers import HandlerAdapter
-from fencepost.sources.ending_rows import DIGEST_BYTES, Ending
+from fencepost.sources.ending_rows import DIGEST_BYTES, KeptEnding
 from fencepost.sources.kept_endings import KeptEndings
 from fencepost.testing import Cluster
 
@@ -107,11 +104,11 @@ async def test_no_timer_arrives_while_the_cluster_is_held():
     async with (seats := Seats()).running(1):
         for change in (Hold("a", 3), Hold("b", 3)):
             await seats.propose(change)
-        await seats.restore(seats.save_log(), hold=True)
+        await seats.restore(seats.save_log(), release=False)
         await pass_time(5)
         await seats.propose(Cancel("b"))
         assert await seats.ending_of("a") == "committed"
-        await seats.client.ask(ReleaseCluster())
+        await seats.client.release_cluster()
         assert await seats.endings() == ["a"]
 
 
@@ -178,6 +175,7 @@ async def test_a_restore_takes_timers_back_with_the_machine(on_disk, tmp_path):
         await cluster.start()
         await seats.propose(Cancel("due-cancelled"))
         await seats.propose(Cancel("cancelled"))
+        await seats.client.release_cluster()
         await seats.client.resume("state-machine")
         assert await seats.endings() == ["past", "due", "later"]
 
@@ -216,8 +214,8 @@ async def test_after_a_restore_only_the_commands_of_repeated_timers_are_in_doubt
 
 @pytest.mark.slow
 @simulated
-async def test_an_id_that_the_outbox_has_forgotten_names_a_new_timer():
-    async with (seats := Seats()).running(1, retention_s=60):
+async def test_an_id_that_the_outbox_has_forgotten_names_a_new_timer_if_ids_may_be_reused():
+    async with (seats := Seats()).running(1, retention_s=60, reuse_ids_after_s=0):
         await seats.propose(Hold("a", 0))
         assert await seats.endings() == ["a"]
         await eventually_async(lambda: seats.state("n1").commands.get("a") is None, interval_s=1, within_s=200)
@@ -226,16 +224,17 @@ async def test_an_id_that_the_outbox_has_forgotten_names_a_new_timer():
         assert len(seats.cluster.nodes["n1"]._machine.ids.endings) == 1
 
 
+@pytest.mark.slow
 @simulated
-async def test_a_timer_waits_for_feature_level_7(monkeypatch):
-    monkeypatch.setattr(FeatureLevels, "_common_level", lambda self: 6)
-    async with (seats := Seats()).running(1) as cluster:
+async def test_a_timer_with_a_forgotten_id_is_a_dead_letter_by_default():
+    async with (seats := Seats()).running(1, retention_s=60):
+        await seats.propose(Hold("a", 0))
+        assert await seats.endings() == ["a"]
+        await eventually_async(lambda: not seats.state("n1").commands, interval_s=1, within_s=200)
         await seats.propose(Hold("a", 0))
         await pass_time(5)
-        assert "fencepost cluster upgrade" in str(await cluster.outboxes["n1"].findings())
-        assert cluster.machines["n1"].lines == []
-        await cluster.nodes["n1"]._started.connection.ask(UpgradeCluster())
-        assert await seats.endings() == ["a"]
+        (refused,) = [each for each in seats.state("n1").commands.values() if each.error]
+        assert (refused.state.name, "'a' is older than the retention" in refused.error) == ("DEAD", True)
 
 
 async def test_a_timer_needs_a_machine_and_a_name():
@@ -254,5 +253,5 @@ async def test_a_cancellation_that_a_source_has_kept_does_not_end_a_restored_tim
         await seats.propose(Hold("a", 600))
         timer = await eventually_async(lambda: seats.state("n1").commands.get("a"))
         kept = KeptEndings(seats.state("n1"), lambda name: 0)
-        kept.add([Ending("a", timer.digest[:DIGEST_BYTES], 1, timer.not_before_ns, 0, CommandState.CANCELLED)])
+        kept.add([KeptEnding("a", timer.digest[:DIGEST_BYTES], 1, timer.not_before_ns, 0, CommandState.CANCELLED)])
         assert kept.own(timer) is None

@@ -308,7 +308,8 @@ async def test_cluster_names_the_violation_and_goes_on(apply_on):
         node = cluster.nodes[await cluster.leader()]
         assert node.status.machine_version == 1
         findings = {each.cause: each.message for each in node._started.server.health.findings()}
-        assert "(rowid = 2, customer = 2)" in findings["migration-failed"]
+        assert "customer = 2" not in findings["migration-failed"]
+        assert "(rowid = 2, customer = 2)" in node._started.server.verdicts.lookahead.record.failed_migration.error
         with pytest.raises(ProposalRejected, match="FOREIGN KEY"):
             await node.propose(OLD)
 

@@ -41,7 +41,7 @@ async def test_one_caller_gets_the_exception_and_the_others_of_its_batch_their_r
         assert [told[0].result, told[2].result] == [2, 3]
         assert await fleet.stocks() == {"tea": 3}
         assert [each["event"] for each in logs].count("apply_failed") in range(nodes // 2 + 1, nodes - down + 1)
-        assert "KeyError: 'Tea'" in (await fleet.findings())["abandoned"]
+        assert (await fleet.findings())["abandoned"].endswith(", KeyError")
         await fleet.record(Dismiss(node.status.applied_index))
         assert "abandoned" not in await fleet.findings()
         assert not fleet.copies
@@ -236,7 +236,7 @@ async def test_a_failed_migration_leaves_the_old_version(remedy):
             await fleet.deploy(fleet.release(faulty, migrations=[UNIQUE]), *fleet.names)
             await pass_time(3)
         assert [each["event"] for each in logs].count("apply_failed") in (2, 3)  # One node may be told before it tries.
-        assert "UNIQUE constraint failed" in (await fleet.findings())["migration-failed"]
+        assert (await fleet.findings())["migration-failed"].endswith(": IntegrityError")
         assert (await fleet.nodes["n1"].propose("tea")).result == 2
         assert {node.status.machine_version for node in fleet.nodes.values()} == {1}
         if remedy == "rollback":

@@ -12,7 +12,7 @@ import pytest
 
 from fencepost import ApplyContext, NoLeader, ProposalRejected, ResultLost
 from fencepost.api.machine import DismissFindings, GetMachine
-from fencepost.api.proposals.envelope import Retention
+from fencepost.api.proposals.envelope import ProposalRetention
 from fencepost.machines.verdicts import scans
 from fencepost.raft.node.apply.verdicts import Keep
 
@@ -301,7 +301,7 @@ def reworded(db, context: ApplyContext, item: str) -> Larger:
 
 @simulated
 async def test_other_sql_a_larger_result_and_a_new_digest_are_no_difference():
-    async with Stores(corrected, corrected, corrected, retention=Retention(result_bytes=2000)) as fleet:
+    async with Stores(corrected, corrected, corrected, retention=ProposalRetention(result_bytes=2000)) as fleet:
         await fleet.deploy(fleet.release(reworded, digest=lambda db: b"%d" % len(stock(db))), "n3")
         await fleet.transfer_leadership("n1")
         await asyncio.gather(*(fleet.nodes["n1"].propose("tea", id=str(at)) for at in range(1100)))

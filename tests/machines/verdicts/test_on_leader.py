@@ -23,11 +23,8 @@ from fencepost import (
     SnapshotFailed,
     SqliteMachine,
 )
-from fencepost.api.cluster import UpgradeCluster
-from fencepost.api.handlers.levels import FeatureLevels
 from fencepost.api.machine import GetMachine, KeepState, UpgradeMachine
 from fencepost.api.proposals.envelope import RECORDED_HEAD, decode_recorded
-from fencepost.server import assembly
 from fencepost.testing import StateMachineFaulty, check_state_machine
 
 from ...waiting import eventually_async
@@ -109,7 +106,7 @@ async def test_a_proposal_that_fails_costs_the_others_of_its_trial_nothing():
         assert [type(each) for each in told[1:3]] == [ProposalAbandoned, ProposalRejected]
         assert told[1].message == "nothing was changed, because apply raised KeyError: 'raises'"
         assert [told[at].result[0] for at in (0, 3, 4)] == [1, 2, 3]
-        assert [type(each["exc_info"]) for each in logs if each["event"] == "apply_raised"] == [KeyError]
+        assert [each["exception"].split()[-1] for each in logs if each["event"] == "apply_raised"] == ["KeyError"]
         again = await outcomes(node, *items, ids="abcde")
         assert [each.message for each in again[1:3]] == [each.message for each in told[1:3]]
         assert (tuple(RUNS), await fleet.stocks()) == (items, {"tea": 2, "total": 1})
@@ -230,7 +227,7 @@ async def test_a_migration_runs_once_and_a_failed_one_holds_the_version_back():
         await fleet.deploy(fleet.release(careless, migrations=["DROP TABLE missing"]), *fleet.names)
         await pass_time(2)
         await fleet.nodes["n1"].propose("tea")
-        assert "no such table: missing" in (await fleet.findings())["migration-failed"]
+        assert (await fleet.findings())["migration-failed"].endswith(": OperationalError")
         await fleet.deploy(fleet.release(careless, migrations=[stamp_all, "DROP TABLE idle"]), *fleet.names)
         await fleet.reaches(3)
         await fleet.restart()
@@ -328,7 +325,7 @@ async def test_what_only_the_leader_can_replay_is_never_acknowledged(down):
         # The leader gives way, so the caller tries again, and the next leader has the earlier release.
         assert (await fleet.nodes["n2"].propose("milk", id="a", timeout_s=60)).result[0] == 1
         await fleet.copied("n1")
-        assert "no such function: shout" in (await fleet.findings())["abandoned"]
+        assert (await fleet.findings())["abandoned"].endswith("its SQL could not be replayed")
         assert (await fleet.stocks(), len(await fleet.notes())) == ({"tea": 1, "milk": 1}, 2)
 
 
@@ -484,19 +481,6 @@ async def test_a_cluster_switches_when_its_last_member_asks_and_a_new_member_run
         fleet.programs["new"] = fleet.release(careless)
         await (await fleet.head()).add_member("new", await fleet.start_new("new"))
         assert (await fleet.stocks(), RUNS) == ({"tea": count}, [])
-
-
-@simulated
-async def test_the_switch_waits_for_the_feature_level_and_says_so(monkeypatch):
-    monkeypatch.setattr(assembly, "FeatureLevels", lambda *a, **k: FeatureLevels(*a, **k | {"initial_level": 7}))
-    async with Leaders(apply=plain) as fleet:
-        await fleet.nodes["n1"].propose("tea")
-        await fleet.stocks()
-        assert (RUNS, await fleet.mode()) == (["tea"] * 3, "all")
-        assert "feature level is below 8" in (await fleet.findings())["switch-waits"]
-        await fleet.ask(UpgradeCluster())
-        await fleet.nodes["n1"].propose("milk")
-        assert (await fleet.stocks(), RUNS[3:], await fleet.findings()) == ({"tea": 1, "milk": 1}, ["milk"], {})
 
 
 @simulated

@@ -12,7 +12,7 @@ from fencepost.outbox.state.machine import OutboxMachine
 from ...world import ONE, ResourceSpec, World
 
 
-def shop(error=Permanent, level=5):
+def shop(error=Permanent):
     """A payment's payload says how its first attempts end. Its follow-up raises ``error`` unless the result is text."""
     receipts = []
 
@@ -30,7 +30,7 @@ def shop(error=Permanent, level=5):
 
     bank = ResourceSpec("bank", {"credit": credit, "fill": credit}, guarantee=Guarantee.NAKED)
     world = World(bank, ResourceSpec("shop", {"settle": settle}), voters=ONE)
-    world.level, world.on_end = level, {("bank", "credit"): OnEnd("shop", "settle", ("succeeded",))}
+    world.on_end = {("bank", "credit"): OnEnd("shop", "settle", ("succeeded",))}
     world.receipts = receipts
     return world
 
@@ -116,14 +116,5 @@ def test_result_that_the_resource_gave_is_final():
     with shop() as world:
         node = world.active_leader()
         world.done(node, "a")
-        world.settle()
-        assert world.error(node, "command.resolve", **done('"receipt"')).code == "WRONG_STATE"
-
-
-def test_nothing_is_amended_below_level_5():
-    with shop(level=4) as world:
-        node = pay(world, "dead")
-        assert "kept" not in world.error(node, "command.cancel", id="a").message
-        world.reply(node, "command.resolve", **done("7"))
         world.settle()
         assert world.error(node, "command.resolve", **done('"receipt"')).code == "WRONG_STATE"

@@ -11,7 +11,7 @@ from fencepost.base.token import FencingToken
 from fencepost.outbox.dispatch.calls.batch import RESULT_BYTES_MAX
 from fencepost.outbox.handlers import Permanent
 from fencepost.outbox.requests import Wait
-from fencepost.outbox.resource import Answered, Attempt, AttemptOutcome, AttemptStatus, Found, Guarantee
+from fencepost.outbox.resource import Attempt, AttemptOutcome, AttemptStatus, Guarantee, QueryResult, QueryStatus
 from fencepost.outbox.state.command_state import CommandState
 
 from ...world import ResourceSpec, World
@@ -71,7 +71,7 @@ def test_oversized_result_is_dropped_and_command_succeeds() -> None:
         assert (answer.state, answer.result) == ("succeeded", b"null")
 
 
-@pytest.mark.parametrize("odd", [None, False, Answered("applied"), Answered(Found.APPLIED, "{}")])
+@pytest.mark.parametrize("odd", [None, False, QueryResult("applied"), QueryResult(QueryStatus.APPLIED, "{}")])
 def test_malformed_query_result_leaves_command_in_doubt_and_node_running(odd: Any) -> None:
     with World(ResourceSpec(guarantee=Guarantee.NAKED, queryable=True)) as world:
         leader = world.active_leader()

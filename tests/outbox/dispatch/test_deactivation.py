@@ -1,4 +1,4 @@
-"""How a leader stops using its resources, when it is deposed or steps down (docs/reference/lifecycle.md)."""
+"""How a leader stops using its resources, when it is deposed or steps down (docs/lifecycle.md)."""
 
 from __future__ import annotations
 

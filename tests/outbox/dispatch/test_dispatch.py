@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from fencepost.outbox.dispatch.policy import RetryPolicy
+from fencepost.outbox.dispatch.policy import DispatchPolicy, OnDead, RetryPolicy
 from fencepost.outbox.handlers import Permanent, Retryable
 from fencepost.outbox.requests import AnswerStatus, Wait
 from fencepost.outbox.resource import Attempt, Guarantee
@@ -295,9 +295,10 @@ def test_lane_keeps_its_order_through_failures() -> None:
 
 
 @pytest.mark.scenario("S52")
-def test_dead_letter_does_not_block_its_lane_by_default() -> None:
+def test_dead_letter_does_not_block_its_lane_with_on_dead_continue() -> None:
     faults: dict[str, list[Exception]] = {"a": [Retryable("503")] * 99, "b": [Permanent("400")]}
-    with World(ResourceSpec(effects=script(faults)), seed=10, voters=ONE) as world:
+    spec = ResourceSpec(effects=script(faults), dispatch=DispatchPolicy(on_dead=OnDead.CONTINUE))
+    with World(spec, seed=10, voters=ONE) as world:
         leader = world.active_leader()
         requests = world.submit(leader, "a", "b", "c", lane="k")
         assert world.answer(requests[2], within_s=10.0).state == "succeeded"

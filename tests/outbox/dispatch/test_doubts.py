@@ -8,7 +8,7 @@ import pytest
 
 from fencepost.base.errors import StaleLeader
 from fencepost.base.token import FencingToken
-from fencepost.outbox.dispatch.policy import RetryPolicy
+from fencepost.outbox.dispatch.policy import DispatchPolicy, OnDead, RetryPolicy
 from fencepost.outbox.handlers import Retryable
 from fencepost.outbox.requests import Wait
 from fencepost.outbox.resource import Attempt, AttemptOutcome, Guarantee
@@ -154,7 +154,7 @@ def test_leader_steps_down_if_the_resource_refuses_a_query_for_its_stale_token()
 
 
 def test_query_to_a_resource_carries_the_commands_last_attempt_and_current_lane_position() -> None:
-    """A redriven command's lane position is the index of the redrive, not that of its submission."""
+    """In a lane that goes on, a redriven command's position is the index of the redrive."""
     policy = RetryPolicy(max_attempts=1, backoff_ns=1, backoff_max_ns=1)
     fails = {"a": 1}
 
@@ -163,7 +163,8 @@ def test_query_to_a_resource_carries_the_commands_last_attempt_and_current_lane_
             raise Retryable("503")
         return b"{}"
 
-    with World(ResourceSpec(effects={"credit": credit}, policy=policy, queryable=True), seed=8) as world:
+    dispatch = DispatchPolicy(on_dead=OnDead.CONTINUE)
+    with World(ResourceSpec(effects={"credit": credit}, policy=policy, dispatch=dispatch, queryable=True)) as world:
         leader = world.active_leader()
         world.submit(leader, "a", lane="k", wait=Wait.COMMITTED)
         world.until(lambda: leader.record("a").state is CommandState.DEAD)

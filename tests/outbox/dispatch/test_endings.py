@@ -7,6 +7,7 @@ from fencepost.base.units import SECOND
 from fencepost.outbox.dispatch.policy import DispatchPolicy, OnDead, RetryPolicy
 from fencepost.outbox.handlers import Retryable
 from fencepost.outbox.resource import Guarantee
+from fencepost.outbox.state.bookkeeping import HISTORY_ROWS_MAX
 
 from ...world import ONE, ResourceSpec, World
 
@@ -40,7 +41,7 @@ def blocked(leader):
 @pytest.mark.parametrize("error", [RecursionError("deep"), Unprintable(), ValueError("\udc80")], ids=type)
 @pytest.mark.parametrize("lane", ["", "k"])
 def test_only_the_command_that_makes_execute_raise_becomes_a_dead_letter(error, lane):
-    with World(ResourceSpec(queryable=True), voters=ONE) as world:
+    with World(ResourceSpec(queryable=True, dispatch=DispatchPolicy(on_dead=OnDead.CONTINUE)), voters=ONE) as world:
         leader = world.active_leader()
         poison(leader, error)
         world.submit(leader, "a", "bad", "b", lane=lane)
@@ -108,13 +109,12 @@ def test_operator_can_stop_an_endlessly_retried_command(method, finding, state, 
         world.until(lambda: leader.record("bad").state == state and request in world.connection.replies)
         leader.resource.executes_fail = None
         world.advance(5)
-        assert leader.resource.batches == ([] if state == "in-doubt" else [["next"]])
+        assert leader.resource.batches == ([["next"]] if state == "succeeded" else [])
 
 
-@pytest.mark.parametrize(("limit", "horizon_s", "failures"), [(None, 0, 10), (3, 5, 3), (None, 5, None)])
+@pytest.mark.parametrize(("limit", "horizon_s", "failures"), [(3, 0, 3), (3, 5, 3), (None, 5, None)])
 def test_retries_end_at_the_attempt_limit_or_without_a_limit_at_the_retry_horizon(limit, horizon_s, failures):
-    policy, dispatch = RetryPolicy(max_attempts=limit, **QUICK), DispatchPolicy(on_dead=OnDead.BLOCK)
-    with World(ResourceSpec(effects={"credit": busy}, policy=policy, dispatch=dispatch)) as world:
+    with World(ResourceSpec(effects={"credit": busy}, policy=RetryPolicy(max_attempts=limit, **QUICK))) as world:
         for node in world.up():
             node.resource.retry_horizon_ns = horizon_s * SECOND
         leader = world.active_leader()
@@ -127,6 +127,33 @@ def test_retries_end_at_the_attempt_limit_or_without_a_limit_at_the_retry_horizo
             assert command.failures == failures
         else:
             assert (command.finished_ns - command.submitted_ns) // SECOND == horizon_s
+
+
+@pytest.mark.parametrize("guarantee", Guarantee)
+def test_command_is_retried_for_23_hours_by_default_and_as_long_again_after_a_redrive(guarantee):
+    spec = ResourceSpec(effects={"credit": busy}, guarantee=guarantee, policy=RetryPolicy(**QUICK))
+    with World(spec, voters=ONE) as world:
+        leader = world.active_leader()
+        world.submit(leader, "a", lane="k")
+        for _ in range(2):
+            world.until(lambda: leader.record("a").failures > HISTORY_ROWS_MAX // 2 + 5, within_s=30)
+            for hours, is_dead in ((22.9, False), (0.1, True)):
+                leader.clock.skew_ns += int(hours * 3600 * SECOND)
+                world.reelect(leader)  # A single voter trusts its clock only then.
+                world.advance(3)
+                assert (leader.record("a").state == "dead") is is_dead
+            assert len(leader.record("a").rows) == HISTORY_ROWS_MAX
+            world.reply(leader, "command.redrive", id="a")
+
+
+def test_adapter_that_raises_for_a_while_makes_no_dead_letter():
+    with World(ResourceSpec(queryable=True, policy=RetryPolicy(**QUICK)), voters=ONE) as world:
+        leader = world.active_leader()
+        poison(leader, KeyError("a bad release"))
+        (request,) = world.submit(leader, "bad")
+        world.until(lambda: leader.record("bad").failures > 12)
+        leader.resource.watch = lambda token, attempts: None
+        assert world.answer(request).state == "succeeded"
 
 
 def test_status_counts_all_blocked_lanes_and_lists_only_ten():

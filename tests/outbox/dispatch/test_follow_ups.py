@@ -9,18 +9,18 @@ from fencepost.jepsen.sim.node import DATA_DIRECTORY
 from fencepost.outbox.dispatch.follow_ups import FollowUps
 from fencepost.outbox.requests import Wait
 from fencepost.outbox.resource import Guarantee
-from fencepost.outbox.state.on_end import OnEndInLane
 from fencepost.storage.backup.forced_recovery import force_recovery, recovered_configuration
 
+from ...storage.unheld import as_if_never_held
 from ...world import ResourceSpec, World
 
 TARGET = OnEnd("shop", "settle")
 ON_END = {("ledger", "credit"): TARGET}
 
 
-def shop(guarantee=Guarantee.FENCED, *, level=4, on_end=ON_END):
+def shop(guarantee=Guarantee.FENCED, *, on_end=ON_END):
     world = World(ResourceSpec(), ResourceSpec("shop", ("settle",), guarantee=guarantee))
-    world.on_end, world.level = on_end, level
+    world.on_end = on_end
     return world
 
 
@@ -95,21 +95,6 @@ def test_command_whose_effect_was_removed_still_gets_its_follow_up():
         world.until(lambda: delivered(world, leader) == [("a", "cancelled")])
 
 
-def test_commands_with_follow_ups_wait_for_feature_level_3_and_say_why():
-    with shop(level=2) as world:
-        leader = world.leader()
-        world.done(leader, "a", wait=Wait.COMMITTED)
-        world.advance(1)
-        assert "feature level 3" in world.reply(leader, "status")["resources"]["ledger"]["last_error"]
-        health = world.reply(leader, "status")["resources"]["ledger"]["health"]
-        assert (health["state"], health["remedy"]) == ("failing", "fencepost cluster upgrade")
-        assert "feature level 3" in world.reply(leader, "command.get", id="a")["waiting_reason"]
-        assert world.error(leader, "command.cancel", id="a").code == "LEVEL_TOO_LOW"
-        assert leader.record("a").attempt == 0
-        world.reply(leader, "cluster.upgrade")
-        world.until(lambda: delivered(world, leader) == [("a", "succeeded")])
-
-
 def test_follow_up_from_backup_is_not_repeated_at_naked_resource():
     with shop(Guarantee.NAKED) as world:
         old = world.lead("n1")
@@ -119,6 +104,7 @@ def test_follow_up_from_backup_is_not_repeated_at_naked_resource():
         world.kill("n1")
         world.kill("n2")
         force_recovery(DATA_DIRECTORY, lambda _: recovered_configuration("n3", {}, ()), disk=world.hosts["n3"].disk)
+        as_if_never_held(world.hosts["n3"].disk, DATA_DIRECTORY)
         world.start("n3")
         new = world.active_leader()
         world.advance(1)
@@ -154,7 +140,7 @@ def test_follow_up_is_not_shown_as_redrivable_once_a_newer_ending_is_delivered()
 
     specs = ResourceSpec(effects={"credit": refuses_at_first()}), ResourceSpec("shop", {"settle": refuses_at_first()})
     world = World(*specs)
-    world.on_end, world.level = ON_END, 4
+    world.on_end = ON_END
     with world:
         leader = world.active_leader()
         world.done(leader, "a")
@@ -165,15 +151,3 @@ def test_follow_up_is_not_shown_as_redrivable_once_a_newer_ending_is_delivered()
         world.until(lambda: delivered(world, leader) == [("a", "succeeded")])
         assert "newer ending" in str(world.error(leader, "command.redrive", id=link["id"]))
         assert not world.reply(leader, "command.get", id=link["id"])["redrivable"]
-
-
-def test_resource_with_on_end_in_lane_waits_for_level_5():
-    with shop(on_end={("ledger", "credit"): OnEndInLane(*TARGET)}) as world:
-        leader = world.leader()
-        world.done(leader, "a", lane="ada", wait=Wait.COMMITTED)
-        world.advance(1)
-        assert "feature level 5" in world.reply(leader, "command.get", id="a")["waiting_reason"]
-        assert leader.machine.on_end == ON_END, "older nodes could not read the setting"
-        world.reply(leader, "cluster.upgrade")
-        world.until(lambda: delivered(world, leader))
-        assert [each.lane for each in world.specs[1].store.operations] == ["on-end-ledger:ada"]

@@ -3,7 +3,9 @@
 import pytest
 
 from fencepost.outbox.dispatch.policy import RetryPolicy
-from fencepost.outbox.resource import Guarantee
+from fencepost.outbox.handlers import Retryable
+from fencepost.outbox.resource import WORKER_LOST, Guarantee
+from fencepost.outbox.state.bookkeeping import HISTORY_ROWS_MAX
 
 from ...world import ONE, ResourceSpec, World
 
@@ -53,6 +55,42 @@ def test_command_that_kills_its_node_ends_alone(guarantee):
         assert victims == [3, 3, 0, 0, 0]
         states = [node.record(name).state for name in ("huge", "small", "first", "second")]
         assert states == ["in-doubt", "succeeded", "succeeded", "succeeded"]
+
+
+def failing_with(error, guarantee=Guarantee.KEYED, **policy):
+    def credit(attempt):
+        raise Retryable(error)
+
+    quick = RetryPolicy(backoff_ns=10_000_000, backoff_max_ns=10_000_000, **policy)
+    return World(ResourceSpec(effects={"credit": credit}, guarantee=guarantee, policy=quick), voters=ONE)
+
+
+@pytest.mark.parametrize("limit", [None, 2000])
+@pytest.mark.parametrize(
+    ("why", "stops"),
+    [("the connection was closed", True), ("HTTP 502", True), ("timed out after 35s", False), ("HTTP 504", False)],
+)
+def test_command_that_loses_its_worker_ten_times_stops_unless_it_was_only_slow(why, stops, limit):
+    with failing_with(f"{WORKER_LOST}: {why}", max_attempts=limit) as world:
+        node = world.active_leader()
+        world.submit(node, "huge")
+        world.until(lambda: node.record("huge").state == "dead" or node.record("huge").attempt > 12)
+        assert node.record("huge").attempt == (10 if stops else 13)
+
+
+def test_failovers_during_a_long_outage_do_not_add_up():
+    with failing_with("503", lost_max=4) as world:
+        node = world.active_leader()
+        world.submit(node, "a")
+        for _ in range(5):
+            node.resource.hold_before = True
+            world.until(lambda node=node: node.resource.held)
+            world.kill("n1")
+            node = world.start("n1")
+            world.active_leader()
+            later = node.record("a").attempt + HISTORY_ROWS_MAX // 2
+            world.until(lambda node=node, later=later: node.record("a").attempt > later, within_s=30)
+        assert node.record("a").lost_attempts == 5
 
 
 def test_resources_take_turns_and_other_commands_do_not_wait():

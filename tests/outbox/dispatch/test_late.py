@@ -238,7 +238,7 @@ def test_failed_command_that_has_succeeded_late_is_not_redriven(overruns) -> Non
 
 @pytest.mark.parametrize("returns_first", [False, True])
 def test_success_belongs_to_its_command_although_that_is_forgotten_and_its_id_used_again(overruns, returns_first):
-    with World(ResourceSpec(guarantee=Guarantee.NAKED), retention=Retention(2 * SECOND)) as world:
+    with World(ResourceSpec(guarantee=Guarantee.NAKED), retention=Retention(2 * SECOND, 0, 1)) as world:
         leader = in_doubt(world, "slow")
         resolve_as_failed(world, leader, "slow")
         world.reply(leader, "command.discard", id="slow")

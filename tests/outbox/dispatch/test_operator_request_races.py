@@ -8,12 +8,12 @@ from typing import Any
 
 import pytest
 
-from fencepost.base.errors import CommandInvalid, FencepostError, NotLeader, ResourceUnavailable, WrongState
+from fencepost.base.errors import CommandInvalid, FencepostError, NotLeader, ResourceUnavailable
 from fencepost.base.errors import Outcome as OutcomeOf
 from fencepost.base.token import FencingToken
-from fencepost.outbox.dispatch.policy import DispatchPolicy, RetryPolicy
+from fencepost.outbox.dispatch.policy import DispatchPolicy, OnDead, RetryPolicy
 from fencepost.outbox.requests import SubmitRequest, Wait
-from fencepost.outbox.resource import Answered, Attempt, AttemptOutcome, AttemptStatus, Guarantee
+from fencepost.outbox.resource import Attempt, AttemptOutcome, AttemptStatus, Guarantee, QueryResult
 from fencepost.outbox.state.codec import Command, encode
 from fencepost.outbox.state.command_state import CommandState
 
@@ -57,7 +57,8 @@ def test_command_whose_deadline_passed_while_in_doubt_expires_once_it_is_found_n
 
     The command expires, and its lane continues.
     """
-    with World(ResourceSpec(guarantee=Guarantee.NAKED, queryable=True)) as world:
+    dispatch = DispatchPolicy(on_dead=OnDead.CONTINUE)
+    with World(ResourceSpec(guarantee=Guarantee.NAKED, queryable=True, dispatch=dispatch)) as world:
         leader = world.active_leader()
         leader.resource.hold_before = True
         command = Command("a", "ledger", "credit", lane, b"{}", 0, leader.loop.cluster_time_ns() + S)
@@ -120,7 +121,7 @@ def test_refusal_proves_a_command_was_never_applied_only_if_the_resource_checks_
     """
     with World(ResourceSpec(policy=RetryPolicy(max_attempts=3, backoff_ns=S, backoff_max_ns=S))) as world:
         for node in world.up():
-            node.resource.refusal_tells = tells
+            node.resource.refusal_is_definite = tells
         new = applied_without_dispatch_entry(world)
         new.resource.executes_fail = None
 
@@ -194,7 +195,7 @@ def cancelled_while_its_resource_is_asked(
     gate: asyncio.Future[None] = leader.effects_thread.create_future()
     query = resource.query
 
-    async def slow(attempt: Attempt) -> Answered:
+    async def slow(attempt: Attempt) -> QueryResult:
         resource.query = query
         await gate
         return await query(attempt)
@@ -221,11 +222,9 @@ def test_cancel_fails_if_term_changes_during_the_query() -> None:
         assert not leader.record("a").cancel_ns
 
 
-@pytest.mark.parametrize("level", [4, 5])
-def test_command_that_goes_in_doubt_during_the_query_keeps_its_cancel_request_from_level_5(level: int) -> None:
+def test_command_that_goes_in_doubt_during_the_query_keeps_its_cancel_request() -> None:
     spec = ResourceSpec(guarantee=Guarantee.KEYED, dispatch=DispatchPolicy(horizon_ns=S // 2), queryable=True)
     world = World(spec)
-    world.level = level
     with world:
         leader = world.active_leader()
         unanswered(world, leader)
@@ -235,8 +234,8 @@ def test_command_that_goes_in_doubt_during_the_query_keeps_its_cancel_request_fr
             world.until(lambda: leader.record("a").state is CommandState.IN_DOUBT)
 
         answer = cancelled_while_its_resource_is_asked(world, leader, comes_in_doubt)
-        assert answer["did"] == "requested" if level == 5 else isinstance(answer, WrongState)
-        assert bool(leader.record("a").cancel_ns) is (level == 5)
+        assert answer["did"] == "requested"
+        assert leader.record("a").cancel_ns
         assert isinstance(
             world.error(leader, "command.resolve", id="a", note="n", result=1 << 40, **DONE), CommandInvalid
         )

@@ -256,8 +256,8 @@ def test_on_dead_setting_decides_whether_a_dead_letter_blocks_its_lane(on_dead: 
         answer = world.reply(leader, "command.redrive", id="a", note="mended")
         assert (answer["did"], answer["state"]) == ("redriven", "committed")
         world.until(lambda: leader.record("a").state is CommandState.SUCCEEDED)
-        # The redrive moved the command to the end of its lane.
-        assert executed(world) == ["c", "b", "a"]
+        world.advance(1)
+        assert executed(world) == (["c", "a", "b"] if blocked else ["c", "b", "a"])
         assert leader.record("a").attempt == 3
 
 
@@ -300,7 +300,7 @@ def dead_letter_with_unanswered_attempt(world: World) -> SimNode:
 def by_position(*, queryable: bool) -> ResourceSpec:
     effects = failing({"a": 1})
     policy = RetryPolicy(max_attempts=1, backoff_ns=10_000_000, backoff_max_ns=10_000_000)
-    return ResourceSpec(effects=effects, policy=policy, queryable=queryable, dedupes_by_place=True)
+    return ResourceSpec(effects=effects, policy=policy, queryable=queryable, dedupes_by_position=True)
 
 
 @pytest.mark.scenario("S52")

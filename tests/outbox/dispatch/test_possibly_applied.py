@@ -3,11 +3,9 @@
 import pytest
 
 from fencepost.base.errors import WrongState
-from fencepost.jepsen.sim import node as sim_node
 from fencepost.outbox.handlers import Permanent
 from fencepost.outbox.requests import Wait
 from fencepost.outbox.resource import Guarantee
-from fencepost.server.ports import Settings
 
 from ...world import ONE, ResourceSpec, World
 from .operator_requests_helpers import executed, failing, unanswered
@@ -15,11 +13,6 @@ from .operator_requests_helpers import executed, failing, unanswered
 pytestmark = pytest.mark.slow
 
 FAILED = {"as": "failed", "note": "checked"}
-
-
-@pytest.fixture(params=[3, 4])
-def level(request, monkeypatch):
-    monkeypatch.setattr(sim_node, "Settings", lambda **given: Settings(**{**given, "initial_level": request.param}))
 
 
 def fail_over(world, old):
@@ -48,7 +41,7 @@ def running(world, where):
 @pytest.mark.parametrize(
     ("queryable", "did", "state"), [(True, "cancelled", "cancelled"), (False, "requested", "in-doubt")]
 )
-def test_command_cancelled_during_a_pause_is_never_executed(level, queryable, did, state):
+def test_command_cancelled_during_a_pause_is_never_executed(queryable, did, state):
     with World(ResourceSpec(queryable=queryable)) as world:
         new = paused_with_inherited_command(world)
         assert world.reply(new, "command.cancel", id="a")["did"] == did
@@ -68,7 +61,7 @@ def test_failed_query_about_a_cancelled_command_is_repeated_during_a_pause():
         world.until(lambda: new.record("a").state == "cancelled", within_s=6)
 
 
-def test_cancel_records_the_success_that_its_query_finds(level):
+def test_cancel_records_the_success_that_its_query_finds():
     with World(ResourceSpec(queryable=True)) as world:
         old = running(world, "after")
         world.reply(old, "resource.pause", name="ledger")
@@ -78,7 +71,7 @@ def test_cancel_records_the_success_that_its_query_finds(level):
 
 
 @pytest.mark.parametrize(("where", "state"), [("before", "cancelled"), ("after", "succeeded")])
-def test_next_leader_queries_a_command_that_was_cancelled_while_it_ran(level, where, state):
+def test_next_leader_queries_a_command_that_was_cancelled_while_it_ran(where, state):
     with World(ResourceSpec(queryable=True)) as world:
         old = running(world, where)
         assert world.reply(old, "command.cancel", id="a")["did"] == "requested"
@@ -87,7 +80,7 @@ def test_next_leader_queries_a_command_that_was_cancelled_while_it_ran(level, wh
         assert new.resource.batches == []
 
 
-def test_cancel_does_not_trust_a_query_while_the_leaders_own_call_may_arrive(level):
+def test_cancel_does_not_trust_a_query_while_the_leaders_own_call_may_arrive():
     with World(ResourceSpec(queryable=True)) as world:
         leader = world.active_leader()
         unanswered(world, leader)
@@ -132,7 +125,7 @@ def test_operator_can_end_a_command_whose_resource_the_leader_lacks(dispatched):
         assert world.reply(new, "command.resolve", id=name, **FAILED)["state"] == "dead"
 
 
-def test_operator_can_resolve_a_waiting_command_whose_resource_was_removed(level):
+def test_operator_can_resolve_a_waiting_command_whose_resource_was_removed():
     with World() as world:
         new = paused_with_inherited_command(world)
         new.reload("ledger", remove=True)
@@ -140,14 +133,14 @@ def test_operator_can_resolve_a_waiting_command_whose_resource_was_removed(level
         assert world.reply(new, "command.resolve", id="a", **FAILED)["state"] == "dead"
 
 
-def test_command_may_have_been_applied_although_the_new_leader_lacks_its_effect(level):
+def test_command_may_have_been_applied_although_the_new_leader_lacks_its_effect():
     with World() as world:
         old = world.active_leader()
         world.submit(old, "a", effect="renamed", wait=Wait.COMMITTED)
         world.until(lambda: "a" in old.machine.commands)
         assert not world.reply(old, "command.get", id="a")["may_have_been_applied"]
         new = fail_over(world, old)
-        assert world.reply(new, "command.get", id="a")["may_have_been_applied"] is (new.machine.level >= 4)
+        assert world.reply(new, "command.get", id="a")["may_have_been_applied"]
 
 
 @pytest.mark.parametrize(
@@ -164,7 +157,7 @@ def test_attempt_is_repeated_only_if_both_guarantees_allow_it(before, after):
         assert (new.record("a").state, new.resource.batches) == ("in-doubt", [])
 
 
-def test_command_that_an_earlier_leader_may_have_run_without_a_record_is_not_sent_to_a_naked_resource(level):
+def test_command_that_an_earlier_leader_may_have_run_without_a_record_is_not_sent_to_a_naked_resource():
     with World() as world:
         old = world.active_leader()
         for node in world.up():

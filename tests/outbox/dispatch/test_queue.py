@@ -34,6 +34,28 @@ def test_command_that_is_in_two_lines_is_taken_once(side_first: bool) -> None:
     assert [take() for take in (takes[::-1] if side_first else takes)] == [[command], []]
 
 
+@pytest.mark.parametrize("lanes", [False, True])
+def test_due_retries_and_first_attempts_take_turns(lanes: bool) -> None:
+    queue = DispatchQueue(frozenset({"credit"}))
+    commands = [new_record(index, f"lane-{index}" * lanes) for index in range(1, 9)]
+    for command in commands:
+        queue.offer(command)
+    for command in (batch := queue.take(3)):
+        command.state, command.attempt, command.next_try_ns = CommandState.RETRY_WAIT, 1, 5
+    queue.release(batch)
+    queue.wake(5)
+    assert [taken(queue, 1) for _ in range(9)] == [[1], [4], [2], [5], [3], [6], [7], [8], []]
+
+
+def test_redriven_command_that_was_a_due_retry_is_taken_once() -> None:
+    queue, command = DispatchQueue(frozenset({"credit"})), new_record(1)
+    command.attempt = command.failures = 1
+    queue.offer(command)
+    command.failures, command.lane_position = 0, 9
+    queue.redriven(command)
+    assert [taken(queue), taken(queue)] == [[1], []]
+
+
 def test_commands_without_lanes_start_in_log_order() -> None:
     queue = DispatchQueue(frozenset({"credit"}))
     for index in range(1, 6):
@@ -328,7 +350,7 @@ def test_permanent_failure_after_unanswered_attempt_is_in_doubt(
         policy=POLICY,
         cluster_time_ns=5000,
         randomness=Highest(),
-        refusal_tells=tells,
+        refusal_is_definite=tells,
         doubt=Doubt.UNANSWERED if maybe_applied else Doubt.NONE,
     )
     certain = not maybe_applied or (tells and guarantee is Guarantee.FENCED)

@@ -60,7 +60,7 @@ def test_new_leader_serves_other_resources_while_it_rebuilds_one_resources_queue
 
 @pytest.mark.slow
 @pytest.mark.parametrize("position", [0, 39], ids=["already queued", "not yet queued"])
-def test_command_redriven_while_a_new_leader_rebuilds_its_queue_goes_last(world, position):
+def test_command_redriven_while_a_new_leader_rebuilds_its_queue_keeps_its_place(world, position):
     leader, ids = world.leader(), [*INHERITED, "last"]
     frame = [Command(each, "ledger", "credit", "one", b"{}") for each in ids]
     frame[position] = frame[position]._replace(deadline_ns=leader.loop.cluster_time_ns() + 8 * 10**9)
@@ -71,7 +71,6 @@ def test_command_redriven_while_a_new_leader_rebuilds_its_queue_goes_last(world,
     world.next_step_ns = world.now_ns + 8 * 10**9
     world.until(lambda: leader.record(ids[position]).state is CommandState.DEAD, within_s=8)
     world.reply(leader, "command.redrive", id=ids[position])
-    ids.append(ids.pop(position))
     assert executed(world, leader) == ids
 
 

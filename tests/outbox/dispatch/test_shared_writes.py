@@ -27,7 +27,7 @@ def busy_leader(world):
     [
         ({}, 0, False),
         ({}, 1, True),
-        ({"dedupes_by_place": True}, 0, True),
+        ({"dedupes_by_position": True}, 0, True),
         ({"guarantee": Guarantee.KEYED}, 0, True),
         ({"guarantee": Guarantee.NAKED}, 0, True),
     ],

@@ -4,30 +4,24 @@ import asyncio
 
 import pytest
 
-from fencepost.jepsen.sim import node as sim_node
 from fencepost.jepsen.sim.node import DATA_DIRECTORY
 from fencepost.outbox.dispatch.policy import DispatchPolicy
 from fencepost.outbox.handlers import Permanent, Retryable
 from fencepost.outbox.requests import AnswerStatus, SubmitRequest, Wait
-from fencepost.outbox.resource import Found, Guarantee
+from fencepost.outbox.resource import Guarantee, QueryStatus
 from fencepost.outbox.state.codec import Command, encode
 from fencepost.outbox.state.state import EVENTS_KEPT
+from fencepost.raft.core.level import FLOOR_LEVEL
 from fencepost.raft.node.loop import RaftLoop
-from fencepost.server.ports import Settings
 from fencepost.storage.backup.forced_recovery import force_recovery, recovered_configuration
 
 from ...raft.node.gated_resource import GatedResource
+from ...storage.unheld import as_if_never_held
 from ...world import ResourceSpec, World
 
 pytestmark = pytest.mark.slow
 
 S = 1_000_000_000
-
-
-@pytest.fixture(params=[2, 3, 4])
-def level(request, monkeypatch):
-    monkeypatch.setattr(sim_node, "Settings", lambda **given: Settings(**{**given, "initial_level": request.param}))
-    return request.param
 
 
 def schedule(world, leader, name, *, in_s=0, deadline_in_s=0):
@@ -51,6 +45,7 @@ def lose_the_next_seconds(world, meanwhile=lambda: None):
     world.kill("n1")
     world.kill("n2")
     force_recovery(DATA_DIRECTORY, lambda _: recovered_configuration("n3", {}, ()), disk=world.hosts["n3"].disk)
+    as_if_never_held(world.hosts["n3"].disk, DATA_DIRECTORY)
     world.start("n3")
     leader = world.active_leader()
     world.advance(1)
@@ -78,7 +73,7 @@ def executed(world):
         (Guarantee.FENCED, 0, "succeeded", 1),
     ],
 )
-def test_due_command_is_repeated_after_a_restore_only_if_that_is_safe(level, guarantee, horizon_s, state, sent):
+def test_due_command_is_repeated_after_a_restore_only_if_that_is_safe(guarantee, horizon_s, state, sent):
     with World(ResourceSpec(guarantee=guarantee, dispatch=DispatchPolicy(horizon_ns=horizon_s * S))) as world:
         old = world.lead("n1")
         schedule(world, old, "due", in_s=1)
@@ -97,7 +92,7 @@ def test_leader_that_is_deposed_while_it_asks_a_ledger_for_successors_sends_noth
         asked.extend(successes)
         if successes:
             await may_answer.wait()
-        return [Found.NOT_APPLIED] * len(successes)
+        return [QueryStatus.NOT_APPLIED] * len(successes)
 
     monkeypatch.setattr(GatedResource, "_has_ledger", True, raising=False)
     monkeypatch.setattr(GatedResource, "_look_up_successes", look_up, raising=False)
@@ -115,7 +110,7 @@ def test_leader_that_is_deposed_while_it_asks_a_ledger_for_successors_sends_noth
         assert new.effects.token > deposed
 
 
-def test_command_submitted_after_a_restore_is_not_put_in_doubt(level):
+def test_command_submitted_after_a_restore_is_not_put_in_doubt():
     with World(ResourceSpec(guarantee=Guarantee.NAKED)) as world:
         world.lead("n1")
         schedule(world, lose_the_next_seconds(world), "new", in_s=1)
@@ -126,21 +121,14 @@ def test_command_submitted_after_a_restore_is_not_put_in_doubt(level):
 
 
 @pytest.mark.parametrize(("queryable", "state"), [(True, "succeeded"), (False, "in-doubt")])
-def test_command_whose_execution_was_lost_in_a_restore_does_not_become_a_dead_letter_at_its_deadline(
-    level, queryable, state
-):
+def test_command_whose_execution_was_lost_in_a_restore_does_not_become_a_dead_letter_at_its_deadline(queryable, state):
     with World(ResourceSpec(queryable=queryable)) as world:
         schedule(world, world.lead("n1"), "a", in_s=1, deadline_in_s=2)
         new = lose_the_next_seconds(world)
-        if level < 3:
-            assert world.reply(new, "command.get", id="a")["may_have_been_applied"]
-            assert world.error(new, "command.cancel", id="a").code == "LEVEL_TOO_LOW"
-            world.reply(new, "cluster.upgrade")
-            world.advance(1)
         assert (new.record("a").state, executed(world)) == (state, ["a"])
 
 
-def test_restored_dead_letter_needs_confirmation_for_a_redrive(level):
+def test_restored_dead_letter_needs_confirmation_for_a_redrive():
     with World(ResourceSpec(guarantee=Guarantee.NAKED)) as world:
         new = lose_a_redrive(world)
         assert world.reply(new, "command.get", id="a")["may_have_been_applied"]
@@ -148,7 +136,7 @@ def test_restored_dead_letter_needs_confirmation_for_a_redrive(level):
         assert executed(world) == ["a"]
 
 
-def test_cancel_after_failover_promises_nothing_even_if_the_old_leaders_activation_is_no_longer_on_record(level):
+def test_cancel_after_failover_promises_nothing_even_if_the_old_leaders_activation_is_no_longer_on_record():
     with World(ResourceSpec(), ResourceSpec("other")) as world:
         old = world.lead("n1")
         old.resource.hang_claims = True
@@ -178,18 +166,21 @@ def test_lagging_node_does_not_report_a_redriven_command_as_still_dead():
 
 
 @pytest.mark.parametrize("wait", [Wait.COMMITTED, Wait.DONE])
-def test_resubmitting_a_restored_dead_letter_is_answered_as_in_doubt(level, wait):
-    with World(ResourceSpec(guarantee=Guarantee.NAKED)) as world:
+def test_resubmitting_a_restored_dead_letter_is_answered_as_in_doubt(wait):
+    world = World(ResourceSpec(guarantee=Guarantee.NAKED))
+    world.level = FLOOR_LEVEL
+    with world:
         new = lose_a_redrive(world)
         answer = world.answer(*world.submit(new, "a", wait=wait))
         status = AnswerStatus.UNKNOWN if wait is Wait.DONE else AnswerStatus.DONE
         assert (answer.status, answer.state) == (status, "in-doubt")
-        assert "discard" in world.error(new, "command.resolve", id="a", note="absent", **{"as": "failed"}).next_step
+        refusal = world.error(new, "command.resolve", id="a", note="absent", **{"as": "failed"})
+        assert (refusal.code, "cluster upgrade" in refusal.next_step) == ("LEVEL_TOO_LOW", True)
         world.reply(new, "command.resolve", id="a", note="found", **{"as": "done"})
         assert world.done(new, "a")[0].state == "succeeded"
 
 
-def test_command_resolved_after_a_restore_is_not_put_in_doubt_again(level):
+def test_command_resolved_after_a_restore_is_not_put_in_doubt_again():
     with World(ResourceSpec(guarantee=Guarantee.NAKED)) as world:
         old = world.lead("n1")
         old.resource.executes_fail = TimeoutError()
@@ -202,7 +193,7 @@ def test_command_resolved_after_a_restore_is_not_put_in_doubt_again(level):
         assert world.done(new, "a")[0].state == "dead"
 
 
-def test_command_waiting_for_a_retry_is_not_executed_if_it_is_cancelled_after_a_failover(level):
+def test_command_waiting_for_a_retry_is_not_executed_if_it_is_cancelled_after_a_failover():
     def busy_at_first(attempt):
         if attempt.number == 1:
             raise Retryable("busy", after_s=8)
@@ -261,7 +252,7 @@ def test_failed_command_is_reported_as_possibly_applied_after_a_restore_that_may
         assert world.reply(new, "command.get", id="a")["may_have_been_applied"]
 
 
-def test_restored_command_is_in_doubt_if_a_faster_clock_could_have_made_it_due(level, monkeypatch):
+def test_restored_command_is_in_doubt_if_a_faster_clock_could_have_made_it_due(monkeypatch):
     monkeypatch.setattr(RaftLoop, "time_uncertainty_ns", lambda self: 60 * S)
     with World(ResourceSpec(guarantee=Guarantee.NAKED)) as world:
         schedule(world, world.lead("n1"), "a", in_s=30)
@@ -311,12 +302,15 @@ def test_command_that_its_lane_has_passed_is_not_executed_after_a_restore(guaran
     with bank(guarantee) as world:
         new = lose_a_rejection(world)
         world.reply(new, "resource.resume", name="ledger")
-        world.done(new, "later", lane="ada")
-        states = [new.record(name).state for name in ("opening", "withdrawal", "deposit")]
-        assert (states, executed(world)) == (["succeeded", "dead", "succeeded"], ["opening", "deposit", "later"])
+        world.done(new, "later", lane="ada", wait=Wait.COMMITTED)
+        world.advance(10)
+        assert (new.record("withdrawal").state, executed(world)) == ("dead", ["opening", "deposit"])
         assert "a later command of its lane" in new.record("withdrawal").error
+        assert "blocked-lane" in str(world.reply(new, "status")["findings"])
         world.reply(new, "command.redrive", id="withdrawal")
-        world.until(lambda: executed(world)[-1] == "withdrawal")
+        world.settle()
+        assert executed(world) == ["opening", "deposit", "later", "withdrawal"]
+        assert {new.record(name).state for name in executed(world)} == {"succeeded"}
 
 
 def test_next_leader_knows_of_a_later_command_that_was_settled_ahead_of_its_turn():
@@ -340,5 +334,7 @@ def test_restored_lane_waits_alone_while_its_queries_fail():
         assert "before the restore" in world.reply(new, "command.get", id="deposit")["explanation"]
         assert "lane 'ada' waits until queries" in str(world.reply(new, "status")["findings"])
         new.resource.query_fails = None
+        world.until(lambda: new.record("withdrawal").state == "dead")
+        world.reply(new, "command.discard", id="withdrawal")
         world.settle()
-        assert new.record("withdrawal").state == "dead"
+        assert (new.record("deposit").state, executed(world)) == ("succeeded", ["opening", "deposit", "other"])

@@ -6,7 +6,7 @@ from fencepost.outbox.capabilities import EffectUnusable
 from fencepost.outbox.dispatch.choosing.held import HeldCommands
 from fencepost.outbox.dispatch.scans import SLICE
 from fencepost.outbox.requests import SubmitRequest, Wait
-from fencepost.outbox.resource import Answered, Found, Guarantee
+from fencepost.outbox.resource import Guarantee, QueryResult, QueryStatus
 from fencepost.outbox.state.codec import Command, encode
 from fencepost.outbox.state.command_state import CommandState
 from fencepost.outbox.state.on_end import OnEnd
@@ -150,7 +150,7 @@ def test_a_follow_up_waits_for_its_effect():
 
 def test_a_command_in_doubt_is_asked_about_again_once_the_query_of_its_effect_works():
     async def unknown(attempt):
-        return Answered(Found.UNKNOWN)
+        return QueryResult(QueryStatus.UNKNOWN)
 
     target = Target(guarantee=Guarantee.NAKED, queryable=True)
     target.faults = {}

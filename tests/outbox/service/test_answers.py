@@ -144,8 +144,8 @@ def test_resubmission_after_lost_connection_gets_the_result(when: str) -> None:
         assert (again.state, again.result, again.replayed) == ("succeeded", b'{"rows":1}', True)
         world.settle()
         assert len(world.specs[0].store.operations) == 1
-        assert not leader.service._answers
-        assert not leader.service._done_waiters
+        assert not leader.service.frames.answers
+        assert not leader.submissions._done_waiters
 
 
 def test_a_follower_refuses_with_the_leaders_address() -> None:
@@ -252,8 +252,8 @@ def test_many_step_downs_leave_no_client_waiting() -> None:
         world.settle()
         for node in world.up():
             assert len(node.loop.waiters) == 0
-            assert not node.service._done_waiters
-            assert not node.service._answers
+            assert not node.submissions._done_waiters
+            assert not node.service.frames.answers
         for request in requests:
             world.connection.only(request)
         world.check_store()
@@ -274,13 +274,13 @@ def test_closed_connections_stop_waiting_for_unfinished_commands() -> None:
             world.advance(0.01)
             leader.process.loop.call_soon(leader.service.closed, gone)
         world.advance(0.01)
-        assert [len(waiters) for waiters in leader.service._done_waiters.values()] == [1]
+        assert [len(waiters) for waiters in leader.submissions._done_waiters.values()] == [1]
         leader.resource.hold_before = False
         leader.resource.release()
         world.until(lambda: kept in stays.answers)
         assert stays.only(kept).status == AnswerStatus.DONE
         world.settle()
-        assert not leader.service._done_waiters
+        assert not leader.submissions._done_waiters
 
 
 @pytest.mark.requirement(83)
@@ -349,7 +349,7 @@ def test_empty_and_oversized_proposals_do_not_crash_the_node() -> None:
         leader = world.active_leader()
         (large,) = world.propose(leader, b"x" * (PAYLOAD_BYTES_MAX + 1))
         leader.process.loop.call_soon(leader.service.propose, world.connection, [])
-        leader.process.loop.call_soon(leader.loop.propose, 3, [], leader.service._proposals, [])
+        leader.process.loop.call_soon(leader.loop.propose, 3, [], leader.proposals, [])
         answer = world.answer(large)
         assert (answer.status, answer.code) == (AnswerStatus.REFUSED, "COMMAND_INVALID")
         (fine,) = world.propose(leader, b"x")

@@ -137,3 +137,39 @@ def test_unchanged_retention_appends_no_entry() -> None:
         # Each new term appends three entries: a no-op, an activation and a record of the election.
         terms = successor.raft.current_term - leader.raft.log.term_at(before)
         assert successor.raft.log.last_index - before <= 3 * terms
+
+
+def refusal(world: World, leader: SimNode, name: str) -> str:
+    return world.answer(world.submit(leader, name)[0]).code
+
+
+def test_forgotten_ids_reach_a_follower_in_a_snapshot_and_outlast_restarts() -> None:
+    with World(seed=6, options=SMALL, retention=Retention(2 * S, 0)) as world:
+        leader = world.active_leader()
+        away = next(node for node in world.up() if node is not leader)
+        world.isolate(away.name)
+        work(world, leader, "op", 60)
+        world.until(lambda: leader.machine.purge.forgotten == 60, within_s=60)
+        world.advance(2)
+        world.heal()
+        world.until(lambda: away.installed > 0, within_s=20, what="a snapshot was received")
+        world.settle_log()
+        world.crash(away.name)
+        world.start(away.name)
+        leader = world.lead(away.name)
+        assert leader.machine.forgotten_ids.volumes
+        assert {refusal(world, leader, f"op{number}") for number in range(60)} == {"OPERATION_ID_EXPIRED"}
+        assert len(world.specs[0].store.effects) == 60
+        world.settle_log()
+        world.check_equal()
+
+
+def test_idle_cluster_frees_its_ids_at_the_stated_age() -> None:
+    with World(seed=7, retention=Retention(2 * S, 0, 20 * S)) as world:
+        leader = world.active_leader()
+        world.done(leader, "daily")
+        world.advance(19)
+        assert refusal(world, leader, "daily") == "OPERATION_ID_EXPIRED"
+        world.until(lambda: not leader.machine.forgotten_ids.count, within_s=3)
+        (again,) = world.done(leader, "daily")
+        assert not again.replayed

@@ -13,6 +13,7 @@ from ...world import World
 def test_a_clock_that_is_behind_expires_no_id_early(failover):
     retention = Retention(20 * SECOND)
     with World(retention=retention, skews={"n2": -86_400 * SECOND}) as world:
+        world.until(lambda: world.node("n1").raft.current_term)  # The first election needs every voter.
         world.crash("n3")
         leader = world.active_leader()
         world.done(leader, "a")

@@ -100,7 +100,7 @@ def step_violations(before: View, after: View) -> Iterator[str]:
 
 def _may_be_forgotten(old: RecordView, before: View, after: View) -> bool:
     """Whether the retention allows the command to be forgotten. The count limit uses the count before the step."""
-    window_ns, ended_max = after.retention
+    window_ns, ended_max, _ = after.retention
     age_ns = after.cluster_time_ns - old.finished_ns
     many = ended_max and before.ended >= ended_max and age_ns >= COUNT_AGE_NS
     return old.state in FINAL and bool((window_ns and age_ns >= window_ns) or many)

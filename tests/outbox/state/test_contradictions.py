@@ -4,7 +4,6 @@ from types import SimpleNamespace
 
 import pytest
 
-from fencepost.base.levels import CONTRADICTIONS_LEVEL
 from fencepost.outbox.dispatch.calls.batch import attempt_of
 from fencepost.outbox.dispatch.late_successes import LateSuccess, LateSuccesses
 from fencepost.outbox.state.bookkeeping import HISTORY_ROWS_MAX
@@ -13,13 +12,14 @@ from fencepost.outbox.state.loss_table import LossStatus, Lost
 from fencepost.outbox.state.machine import OutboxMachine
 from fencepost.outbox.state.replacement import NotReplaced
 from fencepost.outbox.state.transitions import AttemptVerdict, Ruling
+from fencepost.raft.core.level import FLOOR_LEVEL
 
 from .script import RESOURCE, Script
 
 REPLACE = Replace(encode(Command("a~r1", RESOURCE, "credit", "", b"7")), "a", True, 1)
 
 
-def timed_out(level=CONTRADICTIONS_LEVEL):
+def timed_out(level=FLOOR_LEVEL):
     script = Script()
     script.machine.level_raised(level, 0)
     script.activate(1, guarantee="naked")
@@ -92,10 +92,3 @@ def test_success_from_before_a_redo_does_not_end_the_redo(retries):
     assert (report(script, success), command.state) == ([], "committed")
     report(script, LateSuccess(attempt_of(command, command.attempt + 1), b"2"))
     assert (command.state, command.result, script.machine.contradictions) == ("succeeded", b"2", {})
-
-
-def test_lower_level_gets_only_the_outcome():
-    script, command, success = timed_out(CONTRADICTIONS_LEVEL - 1)
-    resolve(script, Ruling.NOT_DONE)
-    assert [type(each).__name__ for each in report(script, success)] == ["Outcome"]
-    assert command.state == "succeeded"

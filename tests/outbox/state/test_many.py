@@ -6,7 +6,6 @@ import pytest
 from msgspec.structs import astuple, replace
 
 from fencepost.base.errors import UnknownEntry
-from fencepost.base.levels import MANY_LEVEL
 from fencepost.base.token import FencingToken
 from fencepost.outbox.state.cancelling import is_being_cancelled
 from fencepost.outbox.state.codec import (
@@ -23,6 +22,7 @@ from fencepost.outbox.state.codec import (
 from fencepost.outbox.state.invariants import check
 from fencepost.outbox.state.transitions import AttemptVerdict
 from fencepost.raft.core.entry import Entry, EntryKind
+from fencepost.raft.core.level import FLOOR_LEVEL
 
 from .ended_helpers import at_level, attempt, restored
 from .walk_helpers import RepairWalk
@@ -39,7 +39,7 @@ def test_one_entry_for_many_ids_equals_a_single_entry_for_each():
     changed_several = set()
     for seed in range(25):
         walk = RepairWalk(seed)
-        walk.machine.level_raised(MANY_LEVEL, 0)
+        walk.machine.level_raised(FLOOR_LEVEL, 0)
         for _ in range(12):
             for _ in range(25):
                 walk.step(checked=False)
@@ -71,7 +71,7 @@ def test_one_entry_for_many_ids_equals_a_single_entry_for_each():
 
 
 def test_a_snapshot_in_progress_does_not_see_later_cancels():
-    script = at_level(MANY_LEVEL)
+    script = at_level(FLOOR_LEVEL)
     script.submit("a")
     earlier = script.machine.snapshot()
     script.write(Many.of(Cancel("", script.token, False, ""), ["a"]))
@@ -86,11 +86,11 @@ def test_the_bytes_of_the_entries_never_change():
 
 def test_an_entry_for_many_redrives_is_unknown():
     with pytest.raises(UnknownEntry):
-        at_level(MANY_LEVEL).write(Many(REDRIVE, encode(Redrive("", ""))[2:], ["a"]))
+        at_level(FLOOR_LEVEL).write(Many(REDRIVE, encode(Redrive("", ""))[2:], ["a"]))
 
 
 def test_a_selection_covers_its_ranges_until_it_ends_and_survives_a_snapshot():
-    script = at_level(MANY_LEVEL)
+    script = at_level(FLOOR_LEVEL)
     a, _, c, d, _ = (script.submit(name).index for name in "abcde")
     attempt(script, "d", AttemptVerdict.DEAD)
 

@@ -25,9 +25,16 @@ from fencepost.outbox.state.loss_table import LossStatus, Lost
 from fencepost.outbox.state.on_end import OnEnd
 from fencepost.outbox.state.receipt import RECEIPT_BYTES
 from fencepost.outbox.state.related_ids import replacement_id
-from fencepost.outbox.state.replacement import NotReplaced, Replaced, decode_replace, generations_of
+from fencepost.outbox.state.replacement import (
+    NotReplaced,
+    Replaced,
+    decode_replace,
+    generations_of,
+    may_have_been_replaced,
+)
 from fencepost.outbox.state.revival import KEY_REUSED, STORED_ANSWER, replaced_by
 from fencepost.outbox.state.transitions import AttemptVerdict
+from fencepost.outbox.state.uncertainty import IncarnationStart
 from fencepost.raft.core.entry import Entry, EntryKind
 
 from .ended_helpers import archive, at_level, attempt, restored
@@ -126,6 +133,14 @@ def test_a_command_from_a_source_is_not_replaced():
     script.machine.apply(Entry(script.index, script.term, EntryKind.OUTBOX, script.time_ns, data))
     attempt(script, "a", AttemptVerdict.FAILED)
     assert script.write(replacing("a")).why == "it was not submitted by a client"
+
+
+def test_a_lost_replacement_is_assumed_for_one_retention_after_a_restore():
+    machine = at_level(9).machine
+    machine.retention = Retention(100, 0)
+    cases = (2, 105), (2, 106), (1, 5), (1 << 32, 5)
+    answers = [may_have_been_replaced(machine, "a", IncarnationStart(number, 1, 5), now) for number, now in cases]
+    assert answers == [True, False, False, False]
 
 
 def test_a_failure_from_before_a_restore_is_not_replaced():

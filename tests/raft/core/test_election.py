@@ -32,6 +32,24 @@ def test_election_timeout_starts_a_pre_vote_without_changing_the_term() -> None:
     assert (node.raft.role, node.raft.current_term, node.writes) == (Role.PRE_CANDIDATE, 3, [])
 
 
+@pytest.mark.parametrize("last_grants", [True, False])
+def test_first_pre_vote_of_a_new_cluster_needs_every_voter(last_grants) -> None:
+    node = SingleNode(voters=FIVE)
+    node.campaign()
+    for peer in FIVE[1:]:
+        assert (node.raft.role, node.raft.current_term, node.raft.is_founding) == (Role.PRE_CANDIDATE, 0, True)
+        node.receive(peer, PreVoteResponse(0, last_grants or peer != FIVE[-1], node.raft.pre_vote_round, ""))
+    assert node.raft.current_term == last_grants
+
+
+def test_majority_is_enough_once_a_first_term_has_begun_although_every_log_is_empty() -> None:
+    """The first vote was split, or its winner died before it had sent an entry."""
+    node = SingleNode(term=1, voted_for="n3")
+    node.campaign()
+    node.receive("n2", PreVoteResponse(0, True, node.raft.pre_vote_round, ""))
+    assert (node.raft.role, node.raft.current_term) == (Role.CANDIDATE, 2)
+
+
 def test_unanswered_pre_vote_is_retried_in_a_new_round() -> None:
     node = SingleNode(term=3)
     rounds = iter((11, 22, 33))

@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from fencepost.base.token import FencingToken
 from fencepost.jepsen.sim.memory_resource import FakeResource
 from fencepost.jepsen.sim.process import Process
-from fencepost.outbox.resource import Answered, Attempt, AttemptOutcome, Fence, Guarantee
+from fencepost.outbox.resource import Attempt, AttemptOutcome, Fence, Guarantee, QueryResult
 
 
 class GatedResource:
@@ -43,8 +43,8 @@ class GatedResource:
         """Called with the attempt of every query."""
         self.query_fails: BaseException | None = None
         self.hang_queries = False
-        self.dedupes_by_place = False
-        self.refusal_tells = True
+        self.dedupes_by_position = False
+        self.refusal_is_definite = True
         self.forgets: list[tuple[FencingToken, int]] = []
         """(token, index) of every request to prune the records below that index."""
         self.forget_fails: BaseException | None = None
@@ -110,7 +110,7 @@ class QueryableResource(GatedResource):
     absence_is_final = True
     """In this simulation, no request of a process arrives after that process has ended."""
 
-    async def query(self, attempt: Attempt) -> Answered:
+    async def query(self, attempt: Attempt) -> QueryResult:
         await self._travel(False)
         self.asked.append((attempt.operation_id, attempt.number))
         if self.hang_queries:

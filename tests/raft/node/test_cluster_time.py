@@ -6,7 +6,7 @@ from fencepost.base.units import SECOND
 from fencepost.outbox.dispatch.policy import DispatchPolicy
 from fencepost.outbox.resource import Guarantee
 from fencepost.outbox.state.codec import Retention
-from fencepost.raft.core.messages import ClockQuery, ClockReading
+from fencepost.raft.core.messages import ClockReading
 
 from ...world import ResourceSpec, World
 
@@ -95,24 +95,6 @@ def test_no_command_is_appended_before_a_majority_of_clocks_is_read():
         assert leader.raft.log.last_index == leader.raft.term_start_index
         world.carry = carry
         assert world.answer(request).state == "succeeded"
-
-
-@pytest.mark.parametrize(("older", "skew"), [({"n2", "n3"}, 0), ({"n3"}, DAY)])
-def test_cluster_time_advances_even_if_peers_report_no_clock(older, skew):
-    with World() as world:
-        carry = world.carry
-
-        def mixed(source, to, message):
-            if type(message) is ClockQuery and to in older:
-                carry(to, source, ClockReading(message.sent_at, None))
-            else:
-                carry(source, to, message)
-
-        world.carry = mixed
-        hand_to(world, "n2")
-        world.nodes["n1"].clock.skew_ns = skew
-        world.advance(5)
-        assert error_s(hand_to(world, "n1")) == 0
 
 
 def test_command_is_not_retried_past_the_horizon_even_if_a_nodes_clock_is_behind():

@@ -13,6 +13,7 @@ from fencepost.jepsen.sim.observer import Observer
 from fencepost.jepsen.sim.resource import ResourceSpec
 from fencepost.jepsen.sim.users.load import Load, LoadSettings
 from fencepost.jepsen.sim.world import World
+from fencepost.outbox.dispatch.policy import DispatchPolicy, OnDead
 from fencepost.outbox.handlers import Retryable
 
 from ...world import POLICY
@@ -61,7 +62,8 @@ def replace_n1(world):
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.endure) for seed in range(1, 12))])
 def test_invariants_hold_under_random_faults_and_admin_calls(seed):
     chance, retries = Random(seed), NoEarlyRetry()
-    spec = ResourceSpec(effects={"credit": credit}, batch_limit=2, concurrency=3, policy=POLICY)
+    goes_on = DispatchPolicy(on_dead=OnDead.CONTINUE)  # A fifth of the commands die, and no operator frees their lanes.
+    spec = ResourceSpec(effects={"credit": credit}, batch_limit=2, concurrency=3, policy=POLICY, dispatch=goes_on)
     with World(seed, options=SMALL, resources=[spec], observers=[retries]) as world:
         all_properties(world)
         world.add_node("n4")
@@ -92,4 +94,4 @@ def test_invariants_hold_under_random_faults_and_admin_calls(seed):
         for node in world.up():
             status = node.effects.status()["ledger"]
             assert (status.in_flight, status.pending, node.effects._drains) == (0, 0, 0)
-            assert not node.service._answers
+            assert not node.service.frames.answers

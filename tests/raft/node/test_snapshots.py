@@ -251,7 +251,7 @@ def test_any_exception_in_snapshot_work_stops_the_node(where: str) -> None:
             "store": (follower.snapshot_store, "store_chunk"),
             "prepare": (follower.applier, "prepare"),
             "adopt": (follower.applier, "adopt"),
-            "observer": (follower.service, "restored"),
+            "observer": (follower.submissions, "restored"),
         }
         victim = leader if where in giving else follower
         part, name = (giving | taking)[where]
@@ -434,7 +434,7 @@ def test_waiting_clients_are_answered_after_a_snapshot_install() -> None:
         new = world.active_leader(other_than=old.name)
         # Disable the timeouts, so that only the snapshot can end the waiting.
         old.loop.waiters.expire = lambda now: None
-        old.service._end_done_waiters = lambda detail: None
+        old.submissions._end_done_waiters = lambda detail: None
         for start in range(0, 60, 5):
             work(world, new, start, 5)
         world.until(lambda: new.raft.log.previous_index > old.raft.log.last_index)

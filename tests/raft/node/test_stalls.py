@@ -185,7 +185,7 @@ def _raise(*_: object, **__: object) -> Any:
 
 
 def _observer(world: World, node: Any) -> None:
-    node.service.applied = _raise
+    node.submissions.applied = _raise
 
 
 def _role_observer(world: World, node: Any) -> None:
@@ -202,11 +202,11 @@ def _apply(world: World, node: Any) -> None:
 
 
 def _accepted(world: World, node: Any) -> None:
-    node.service._submissions.accepted = _raise
+    node.submissions._submissions.accepted = _raise
 
 
 def _applied_sink(world: World, node: Any) -> None:
-    node.service._submissions.applied = _raise
+    node.submissions._submissions.applied = _raise
 
 
 def _transport(world: World, node: Any) -> None:
@@ -326,7 +326,7 @@ def test_memory_error_on_one_node_stops_only_that_node() -> None:
 def test_unknown_entry_kind_stops_the_node_before_that_entry() -> None:
     with World(seed=10) as world:
         leader = world.active_leader()
-        leader.loop.propose_internal(77, [b"?"], leader.service._proposals, [])
+        leader.loop.propose_internal(77, [b"?"], leader.proposals, [])
         world.until(lambda: sum(node.loop.failed.done() for node in world.up()) == 2, within_s=3.0)
         failed = [node for node in world.up() if node.loop.failed.done()]
         assert all(isinstance(node.loop.failed.result(), UnknownEntry) for node in failed)

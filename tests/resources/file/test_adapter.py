@@ -56,6 +56,18 @@ async def run(folder: Path) -> AsyncIterator[Run]:
         await resource.close()
 
 
+@pytest.mark.parametrize(("given", "of_files"), [(0o700, 0o600), (0o750, 0o640)])
+async def test_files_are_open_to_the_same_users_as_their_directory(folder: Path, run: Run, given, of_files) -> None:
+    folder.chmod(given)
+    before = os.umask(0)
+    try:
+        await run([["write", "a/b"], ["append", "journal", "line"]], b"1")
+    finally:
+        os.umask(before)
+    modes = [(folder / name).stat().st_mode & 0o777 for name in ("a", "a/b", "journal", ".fencepost")]
+    assert modes == [given, of_files, of_files, 0o700]
+
+
 async def test_a_payload_becomes_a_file_byte_for_byte(folder: Path, run: Run) -> None:
     outcome = await run([["write", "a/b/c"]], b"\x00\xff\n")
     assert (outcome.status, (folder / "a/b/c").read_bytes()) == (SUCCEEDED, b"\x00\xff\n")
@@ -80,7 +92,7 @@ async def test_a_second_write_replaces_the_whole_file(folder: Path, run: Run) ->
     ["../out", "a/../../out", "/etc/out", "a//b", "a/./b", "", "a/", "..", "a\0b", ".fencepost/files/state", "x" * 201],
 )
 async def test_no_path_escapes_the_folder(folder: Path, run: Run, name: str) -> None:
-    for steps in ([["write", "{name}", "x"]], [["append", "{name}", "x"]]):
+    for steps in ([["write", "{name:raw}", "x"]], [["append", "{name:raw}", "x"]]):
         outcome = await run(steps, {"name": name})
         assert outcome.status is FAILED
     assert sorted(os.listdir(folder)) == [".fencepost"]
@@ -241,7 +253,7 @@ async def test_a_read_only_directory_blocks_only_its_own_commands():
             Path(root, "closed").mkdir(0o555)
             names = ["closed/a", "closed/new/a", "open/a"]
             attempts = [attempt_of({"name": name}, name, index) for index, name in enumerate(names, 1)]
-            async with closing(FileSubject(Path(root)).node(effects={"credit": [["write", "{name}"]]})) as resource:
+            async with closing(FileSubject(Path(root)).node(effects={"credit": [["write", "{name:raw}"]]})) as resource:
                 await resource.open()
                 outcomes = await resource.execute(token(1), "n1", attempts)
     finally:

@@ -70,10 +70,10 @@ class Stops(Calls):
 def die(plain: Calls, name: str, arguments: tuple[Any, ...]) -> None:
     """Simulate the leader's death at a system call. If the call is a write, only part of the data is written."""
     if name == "write":
-        path, data = arguments
+        path, data, *_ = arguments
         Path(path).write_bytes(data[: len(data) // 2])
     if name == "write_at":
-        file, offset, data, at = arguments
+        file, offset, data, at, *_ = arguments
         plain.write_at(file, offset, data[: len(data) // 2], at)
     raise Died
 
@@ -269,15 +269,15 @@ async def test_a_full_disk_does_not_fail_a_command(tmp_path: Path) -> None:
     class Full(Calls):
         full = True
 
-        def write(self, path: str, data: bytes) -> None:
+        def write(self, path: str, data: bytes, *mode: int) -> None:
             if self.full and "/staged/" in path:
                 raise OSError(28, "No space left on device")
-            super().write(path, data)
+            super().write(path, data, *mode)
 
-        def write_at(self, name: str, offset: int, data: bytes, at: int) -> None:
+        def write_at(self, name: str, offset: int, data: bytes, at: int, *mode: int) -> None:
             if self.full:
                 raise OSError(28, "No space left on device")
-            super().write_at(name, offset, data, at)
+            super().write_at(name, offset, data, at, *mode)
 
     calls = Full()
     resource = subject.node(calls=calls)

@@ -44,6 +44,8 @@ async def client_of(url, **options):
 def api(tmp_path):
     @asynccontextmanager
     async def api(settings, effect="", **environment):
+        if "guarantee" not in settings:
+            settings = f'guarantee = "keyed"\n{settings}'
         (tmp_path / "n1.toml").write_text(f"{NODE}{settings}\n[resources.api.effects.credit]\n{effect}")
         async with closing(load(tmp_path / "n1.toml").resources["api"].make("c", environment)) as resource:
             await resource.open()

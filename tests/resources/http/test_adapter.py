@@ -12,7 +12,7 @@ import pytest
 import pytest_asyncio
 
 from fencepost.base.errors import ConfigurationError, DuplicateGeneration, Outcome, ResourceUnavailable, StaleLeader
-from fencepost.outbox.resource import Answered, AttemptOutcome, AttemptStatus, Fence, Found
+from fencepost.outbox.resource import AttemptOutcome, AttemptStatus, Fence, QueryResult, QueryStatus
 from fencepost.resources.common.http.client import retry_after_ns
 from fencepost.resources.common.http.request import Reply, ReplyHeaders
 from fencepost.resources.common.http.secrets import Secrets
@@ -368,15 +368,18 @@ async def test_a_later_leader_may_query_an_operation_in_doubt(http_api: HttpApi,
     resource = await open_http(ASKING)
     await run(resource)
     answer = await resource.query(attempt_of({}, "a"))
-    assert (answer.found, json.loads(answer.result)) == (Found.APPLIED, {"status": 200, "body": {"applied": True}})
-    assert await resource.query(attempt_of({}, "b")) == Answered(Found.NOT_APPLIED)
+    assert (answer.found, json.loads(answer.result)) == (
+        QueryStatus.APPLIED,
+        {"status": 200, "body": {"applied": True}},
+    )
+    assert await resource.query(attempt_of({}, "b")) == QueryResult(QueryStatus.NOT_APPLIED)
     assert not resource.absence_is_final, "it may still be on its way to the API"
     http_api.says(500, {})
     with pytest.raises(ResourceUnavailable, match="500"):
         await resource.query(attempt_of({}, "a"))
     http_api.says(403, {})
-    assert await resource.query(attempt_of({}, "a")) == Answered(Found.UNKNOWN)
-    assert await (await open_http(CREDIT)).query(attempt_of({}, "a")) == Answered(Found.UNKNOWN)
+    assert await resource.query(attempt_of({}, "a")) == QueryResult(QueryStatus.UNKNOWN)
+    assert await (await open_http(CREDIT)).query(attempt_of({}, "a")) == QueryResult(QueryStatus.UNKNOWN)
 
 
 # -- the token in this process ----------------------------------------------------------------------------------

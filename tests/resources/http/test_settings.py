@@ -19,7 +19,7 @@ from ...servers.raw import forward_proxy, raw_server
 from ...servers.scripted import scripted
 from ...waiting import eventually_async
 from ..subjects import attempt_of, token
-from .callers import api, call, clock, not_sent, pki
+from .callers import NODE, api, call, clock, not_sent, pki
 
 __all__ = ["api", "clock", "pki", "scripted"]
 pytestmark = pytest.mark.usefixtures("clock")
@@ -307,6 +307,17 @@ async def test_a_guarantee_that_does_not_fit_is_refused(api, settings, says):
     with pytest.raises(ConfigurationError) as caught:
         await api(f'url = "http://127.0.0.1"\n{settings}').__aenter__()
     assert says in str(caught.value.as_dict())
+
+
+def test_the_guarantee_must_be_stated_unless_a_proxy_gives_it(tmp_path):
+    file = tmp_path / "n1.toml"
+    file.write_text(f'{NODE}url = "http://127.0.0.1"\neffects.pay = {{}}\n')
+    with pytest.raises(ConfigurationError) as caught:
+        load(file)
+    [problem] = caught.value.tried
+    assert all(each in problem for each in ('guarantee = "keyed"', 'guarantee = "naked"', "allow_duplicates = true"))
+    file.write_text(f"{file.read_text()}proxied = true\n")
+    assert load(file).resources["api"].guarantee == "keyed"
 
 
 @pytest.mark.endure

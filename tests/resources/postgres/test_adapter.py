@@ -84,8 +84,8 @@ async def test_a_json_value_is_converted_to_the_parameters_type(
         ("text", 5, "'v' is 5, and the SQL takes a value of type text there"),
         ("bool", 1, "'v' is 1, and the SQL takes a value of type bool there"),
         ("text", "a\0b", "NUL"),
-        ("date", "yesterday-ish", "invalid input syntax for type date"),
-        ("numeric", "many", "invalid input syntax for type numeric"),
+        ("date", "someday", "invalid input syntax for type date"),
+        ("numeric", "many", "the SQL takes a value of type numeric there"),
         ("int[]", 5, "'v' is 5, and the SQL takes a value of type int4[] there"),
     ],
 )

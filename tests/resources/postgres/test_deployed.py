@@ -104,7 +104,9 @@ def test_effects_keep_working_after_a_sql_function_is_replaced(pg):
 
 
 def test_an_unlogged_table_lowers_the_guarantee_until_it_is_logged(pg):
-    resource = pg.effect(PUT, schema="CREATE UNLOGGED TABLE t (v int); CREATE UNLOGGED TABLE unrelated ()")
+    resource = pg.effect(
+        PUT, schema="CREATE UNLOGGED TABLE t (v int); CREATE UNLOGGED TABLE unrelated ()", allow_keyed=True
+    )
     assert resource.guarantee == "keyed"
     assert resource.guarantee_reason == "it writes to UNLOGGED tables, which a crash or failover empties: t"
     pg.sql("ALTER TABLE t SET LOGGED")
@@ -115,7 +117,12 @@ def test_an_unlogged_table_behind_a_function_is_found_when_it_is_written(pg):
     pg.sql("""CREATE UNLOGGED TABLE t (v int);
         CREATE FUNCTION f(int) RETURNS void LANGUAGE plpgsql AS 'BEGIN INSERT INTO t VALUES ($1); END'""")
     resource = pg.effect("SELECT f(:v)")
-    assert (pg.states(1), resource.guarantee) == ("succeeded", "keyed")
+    for _ in range(2):
+        with pytest.raises(ResourceUnavailable, match="not safe to use: it writes to UNLOGGED tables"):
+            pg.send(1)
+    assert pg.sql("SELECT * FROM t") == []
+    pg.sql("ALTER TABLE t SET LOGGED")
+    assert (pg.states(1), resource.guarantee) == ("succeeded", "fenced")
 
 
 @pytest.mark.parametrize("reset", ["DISCARD ALL", "SELECT 1"])

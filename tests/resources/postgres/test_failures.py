@@ -269,8 +269,13 @@ async def test_a_restored_database_must_be_claimed_before_use(postgres: Postgres
 
 async def test_the_guarantee_follows_the_servers_durability(restartable: PostgresServer) -> None:
     restartable.restart(fsync="off")
-    resource = PostgresSubject(restartable).node()
+    careful = PostgresSubject(restartable).node()
+    await careful.open()
+    with pytest.raises(ResourceUnavailable, match="not safe to use: the server runs with fsync off"):
+        await careful.claim(token(1), "n1")
+    resource = PostgresSubject(restartable).node(allow_keyed=True)
     await resource.open()
+    await resource.claim(token(1), "n1")
     assert resource.guarantee is Guarantee.KEYED
     assert resource.guarantee_reason == "the server runs with fsync off: a machine crash may lose committed writes"
     restartable.restart()
@@ -279,7 +284,9 @@ async def test_the_guarantee_follows_the_servers_durability(restartable: Postgre
         await resource.fence()
     await resource.open()
     assert (resource.guarantee, resource.guarantee_reason) == (Guarantee.FENCED, "")
+    await careful.claim(token(2), "n1")
     await resource.close()
+    await careful.close()
 
 
 async def test_a_standby_cannot_be_claimed(restartable: PostgresServer) -> None:

@@ -12,7 +12,7 @@ import pytest_asyncio
 
 from fencepost.base.errors import ConfigurationError, ResourceUnavailable, StaleLeader
 from fencepost.outbox.handlers import ClaimContext, EffectContext
-from fencepost.outbox.resource import Answered, Fence, Found, Guarantee
+from fencepost.outbox.resource import Fence, Guarantee, QueryResult, QueryStatus
 from fencepost.resources.python import adapter as python
 from fencepost.resources.python.adapter import PythonEffect, PythonResource
 
@@ -136,7 +136,7 @@ async def test_the_query_answer_not_applied_is_final_only_with_a_claim_hook(make
     resource = await make((lambda context: None) if hook else "", query=lambda context, payload: False)
     await resource.claim(token(1), "n1")
     assert resource.absence_is_final is hook
-    assert await resource.query(one_attempt()) == Answered(Found.NOT_APPLIED)
+    assert await resource.query(one_attempt()) == QueryResult(QueryStatus.NOT_APPLIED)
 
 
 async def test_a_query_can_report_a_stale_leader(make: Make) -> None:

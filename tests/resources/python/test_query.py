@@ -10,7 +10,7 @@ import pytest
 
 from fencepost.base.errors import ConfigurationError
 from fencepost.outbox.handlers import EffectContext
-from fencepost.outbox.resource import Answered, AttemptOutcome, AttemptStatus, Found, Guarantee
+from fencepost.outbox.resource import AttemptOutcome, AttemptStatus, Guarantee, QueryResult, QueryStatus
 from fencepost.resources.python.adapter import HORIZON_NS, PythonEffect, PythonResource
 
 from ..subjects import attempt_of, token
@@ -143,21 +143,21 @@ async def test_a_missing_query_function_is_reported_at_open() -> None:
 @pytest.mark.parametrize(
     ("says", "answer"),
     [
-        ({"id": 7}, Answered(Found.APPLIED, b'{"id":7}')),
-        (True, Answered(Found.APPLIED, b"true")),
-        (False, Answered(Found.NOT_APPLIED)),
-        (None, Answered(Found.UNKNOWN)),
-        (OSError("away"), Answered(Found.UNKNOWN)),
+        ({"id": 7}, QueryResult(QueryStatus.APPLIED, b'{"id":7}')),
+        (True, QueryResult(QueryStatus.APPLIED, b"true")),
+        (False, QueryResult(QueryStatus.NOT_APPLIED)),
+        (None, QueryResult(QueryStatus.UNKNOWN)),
+        (OSError("away"), QueryResult(QueryStatus.UNKNOWN)),
     ],
 )
-async def test_a_later_leader_may_query_whether_an_operation_was_applied(says: Any, answer: Answered) -> None:
+async def test_a_later_leader_may_query_whether_an_operation_was_applied(says: Any, answer: QueryResult) -> None:
     mail = Mail(says=says)
     effect = PythonEffect(mail.send, query=mail.query)
     resource = PythonResource("mail", {"send": effect}, guarantee=Guarantee.NAKED, allow_duplicates=True)
     await resource.open()
     await resource.claim(token(2), "n2")
     assert await resource.query(attempt_of({}, "a", 1, effect="send")) == answer
-    assert await resource.query(attempt_of({}, "a", 1, effect="unheard-of")) == Answered(Found.UNKNOWN)
+    assert await resource.query(attempt_of({}, "a", 1, effect="unheard-of")) == QueryResult(QueryStatus.UNKNOWN)
     assert not resource.absence_is_final, "no claim has reached the other side"
     assert (mail.sent, mail.asked) == (0, ["a"])
     await resource.close()

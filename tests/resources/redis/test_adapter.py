@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import socket
+from contextlib import nullcontext
 from typing import Any
 
 import pytest
@@ -10,7 +11,7 @@ from structlog.testing import capture_logs
 
 from fencepost.base.errors import ConfigurationError, Outcome, ResourceUnavailable, StaleLeader
 from fencepost.base.token import FencingToken
-from fencepost.outbox.resource import AttemptOutcome, AttemptStatus, Fence, Found, Guarantee
+from fencepost.outbox.resource import AttemptOutcome, AttemptStatus, Fence, Guarantee, QueryStatus
 from fencepost.outbox.state.codec import OMITTED_RESULT
 from fencepost.resources.redis.adapter import RedisResource
 from fencepost.resources.redis.effect import RedisEffect
@@ -44,17 +45,15 @@ async def run(server: RedisServer, effects: dict[str, Any], *attempts: Any, **op
 
 
 async def test_the_guarantee_follows_the_servers_durability_at_every_claim(redis: RedisServer) -> None:
-    resource = RedisSubject(redis).node()
+    resource = RedisSubject(redis).node(allow_keyed=True)
     assert resource.guarantee is Guarantee.KEYED, "nobody was asked yet"
     await resource.open()
     assert (resource.guarantee, resource.guarantee_reason) == (Guarantee.FENCED, "")
     try:
         redis.call("CONFIG", "SET", "appendfsync", "everysec")
-        with capture_logs() as logs:
-            await resource.claim(token(1), "n1")
+        await resource.claim(token(1), "n1")
         reason = "appendfsync is everysec and not always: a crash loses the last writes"
         assert (resource.guarantee, resource.guarantee_reason) == (Guarantee.KEYED, reason)
-        assert [log["reason"] for log in logs if log["event"] == "keyed, not fenced"] == [reason]
         redis.call("CONFIG", "SET", "appendonly", "no")
         await resource.claim(token(1), "n1")
         assert resource.guarantee_reason.startswith("appendonly is no:")
@@ -66,6 +65,19 @@ async def test_the_guarantee_follows_the_servers_durability_at_every_claim(redis
     await resource.close()
 
 
+async def test_a_server_that_may_lose_writes_gets_no_command_until_it_syncs(own_server):
+    own_server.call("CONFIG", "SET", "appendfsync", "everysec")
+    async with closing(RedisSubject(own_server).node()) as resource:
+        for call in (resource.execute(token(1), "n1", [attempt("a")]), resource.claim(token(1), "n1")):
+            with pytest.raises(ResourceUnavailable, match="appendfsync is everysec") as caught:
+                await call
+            assert "allow_keyed = true" in caught.value.next_step
+        assert own_server.call("DBSIZE") == 0
+        own_server.call("CONFIG", "SET", "appendfsync", "always")
+        await resource.claim(token(1), "n1")
+        assert (await resource.execute(token(1), "n1", [attempt("a")]))[0].status is SUCCEEDED
+
+
 @pytest.mark.parametrize("assumed", [False, True])
 async def test_assume_durable_decides_the_guarantee_if_the_server_hides_its_configuration(
     redis: RedisServer, assumed: bool
@@ -73,7 +85,7 @@ async def test_assume_durable_decides_the_guarantee_if_the_server_hides_its_conf
     redis.call("ACL", "SETUSER", "worker", "on", ">hunter2", "~*", "+@all", "-config")
     url = redis.url.replace("redis://", "redis://worker:hunter2@")
     try:
-        resource = RedisSubject(redis).node(url=url, assume_durable=assumed)
+        resource = RedisSubject(redis).node(url=url, assume_durable=assumed, allow_keyed=not assumed)
         with capture_logs() as logs:
             await resource.claim(token(1), "n1")
         (outcome,) = await resource.execute(token(1), "n1", [attempt("a")])
@@ -134,13 +146,13 @@ async def test_an_effect_that_cannot_be_undone_is_in_doubt_and_never_repeated(ow
     own_server.call("ACL", "SETUSER", "default", f"-{denied}")
     effects = {"credit": [["INCR", "total"], ["INCR", "{key}"]]}
     bad, good = attempt_of({"key": "word"}, "a", 1), attempt_of({"key": "count"}, "b", 2)
-    async with closing(RedisSubject(own_server).node(effects=effects)) as resource:
+    async with closing(RedisSubject(own_server).node(effects=effects, allow_keyed=True)) as resource:
         await resource.claim(token(1), "n1")
         assert f"denies {denied} " in resource.guarantee_reason
         for _ in range(2):
             outcomes = await resource.execute(token(1), "n1", [bad, good])
             assert [each.status for each in outcomes] == [AttemptStatus.DOUBT, SUCCEEDED]
-        assert (await resource.query(bad)).found is Found.UNKNOWN
+        assert (await resource.query(bad)).found is QueryStatus.UNKNOWN
     assert own_server.call("GET", "total") == "12"
     effects = {"credit": [["GET", "total"], ["HINCRBY", "hash", "f", "1"], ["INCR", "total"]]}
     async with closing(RedisSubject(own_server).node(effects=effects)) as resource:
@@ -179,11 +191,11 @@ async def test_a_replica_that_joins_after_the_claim_lowers_the_guarantee(own_ser
             replica.sendall(b"PSYNC ? -1\r\n")
             assert replica.recv(100)
         own_server.call("CLIENT", "KILL", "TYPE", "replica")
-        with capture_logs() as logs:
-            await busy.execute(token(1), "n1", [attempt("a")])
-            await idle.fence()
+        await busy.execute(token(1), "n1", [attempt("a")])
+        await idle.fence()
+        with nullcontext() if assumed else pytest.raises(ResourceUnavailable, match="failover"):
+            await busy.execute(token(1), "n1", [attempt("b")])
     assert {busy.guarantee, idle.guarantee} == {Guarantee.FENCED if assumed else Guarantee.KEYED}
-    assert ["failover" in each["reason"] for each in logs] == ([] if assumed else [True, True])
 
 
 async def test_connecting_to_a_redis_sentinel_gives_an_error_that_says_so():

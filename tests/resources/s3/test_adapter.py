@@ -13,7 +13,10 @@ from botocore.credentials import Credentials as TheirCredentials
 from structlog.testing import capture_logs
 
 from fencepost.base.errors import ConfigurationError, Outcome, ResourceUnavailable
+from fencepost.outbox.first_use import first_use_of
 from fencepost.outbox.resource import AttemptStatus, Guarantee
+from fencepost.outbox.state.codec import Activation
+from fencepost.outbox.state.machine import OutboxMachine
 from fencepost.resources.common.ledger.audit import check_ledger
 from fencepost.resources.s3.adapter import S3Resource
 from fencepost.resources.s3.effect import S3Effect
@@ -158,8 +161,8 @@ async def test_each_type_of_effect_step_changes_the_json_document(s3: S3Server) 
 # -- incompatible servers --
 
 
-async def claim_at(server):
-    place = {"bucket": "bucket", "key": "key", "endpoint": server.url}
+async def claim_at(server, **settings):
+    place = {"bucket": "bucket", "key": "key", "endpoint": server.url, **settings}
     async with closing(make_adapter(S3Resource, "ledger", effects={}, **place, **KEYS)) as resource:
         await resource.open()
         await resource.claim(token(1), "n1")
@@ -231,11 +234,37 @@ async def test_a_denied_read_suggests_granting_the_permission_to_list_the_bucket
         await claim_at(scripted)
 
 
-async def test_a_store_that_ignores_if_match_on_a_missing_object_is_keyed(scripted):
+async def test_a_store_that_ignores_if_match_on_a_missing_object_is_keyed_if_allowed(scripted):
     scripted.answer = lambda got: (200, {}, b"") if ".probe-" in got.path else empty_store(got)
-    resource = await claim_at(scripted)
+    resource = await claim_at(scripted, allow_keyed=True)
     assert (resource.guarantee, resource.absence_is_final) == (Guarantee.KEYED, False)
     assert [each.method for each in scripted.requests if ".probe-" in each.path] == ["PUT", "DELETE"]
+
+
+async def test_a_store_that_ignores_if_match_on_a_missing_object_is_refused_until_it_is_upgraded(scripted):
+    scripted.answer = lambda got: (200, {}, b"") if ".probe-" in got.path else empty_store(got)
+    place = {"bucket": "bucket", "key": "key", "endpoint": scripted.url}
+    async with closing(make_adapter(S3Resource, "ledger", effects={}, **place, **KEYS)) as resource:
+        with pytest.raises(ResourceUnavailable, match="not safe to use: the store ignores If-Match"):
+            await resource.open()
+        scripted.answer = empty_store
+        await resource.open()
+        assert resource.guarantee is Guarantee.FENCED
+
+
+async def test_a_deleted_object_is_not_created_again(s3):
+    machine = OutboxMachine()
+    async with closing(S3Subject(s3).node()) as resource:
+        first_use_of(resource).follow(machine)
+        await resource.open()
+        machine.tokens[resource.name] = Activation(resource.name, token(1), "n1", "fenced")
+        with pytest.raises(ResourceUnavailable, match="is missing, and this cluster has used the resource before"):
+            await resource.open()
+        first_use_of(resource).starts_anew = True
+        await resource.open()
+        await resource.claim(token(2), "n1")
+        first_use_of(resource).starts_anew = False
+        await resource.open()
 
 
 async def test_bucket_versioning_causes_one_warning(s3):

@@ -79,7 +79,7 @@ async def test_repeat_of_a_waiting_request_shares_its_answer_or_gets_409(http, m
         assert (await http.get("/livez")).is_success
     assert (await http.post("/v1/commands/b/cancel")).json()["did"] == "cancelled"
     assert [each.json()["state"] for each in await waiting] == ["cancelled"] * 2
-    assert not http.node.service._done_waiters
+    assert not http.node.submissions._done_waiters
 
 
 async def test_the_findings_for_the_page_do_not_refer_to_the_status(http, monkeypatch):
@@ -134,7 +134,7 @@ async def test_a_client_that_disconnects_frees_its_request(http, monkeypatch):
     async def freed():
         for connection in list(http.node.http_port.open):
             connection.sweep(connection.loop.time())
-        return not (state.requests or state.in_flight or http.node.service._done_waiters)
+        return not (state.requests or state.in_flight or http.node.submissions._done_waiters)
 
     for key in ("first", "prepared"):
         async with http.cluster.http("n1") as leaving:
@@ -313,7 +313,7 @@ async def test_every_response_names_index_term_and_leader(http):
 async def test_beyond_loopback_only_the_probes_are_open(request, tmp_path):
     if not in_own_network(request):
         return
-    async with single_node(tmp_path / "a", host="0.0.0.0") as http:
+    async with single_node(tmp_path / "a", host="0.0.0.0", node_keys="http_require_credential = true") as http:
         for path in ("/v1/cluster", "/v1/events", "/openapi.json", "/"):
             assert problem(await http.get(path)) == (401, "UNAUTHENTICATED")
         assert (await submit(http, "a")).status_code == 401

@@ -1,4 +1,4 @@
-"""What nodes report about plain connections and certificates, and tokens on a plain cluster."""
+"""What nodes report about certificates, and tokens on a plain cluster."""
 
 import json
 
@@ -39,19 +39,16 @@ async def test_a_credential_can_be_required_on_loopback(tmp_path):
 
 
 @pytest.mark.endure
-async def test_a_node_without_tls_beyond_loopback_warns_and_forwards_an_access_token(request, tmp_path):
+async def test_a_node_without_tls_beyond_loopback_forwards_an_access_token(request, tmp_path):
     if not in_own_network(request):
         return
     async with HttpCluster(tmp_path, nodes=["n1", "n2"]) as cluster:
-        for node, more in (("n1", ""), ("n2", "insecure = true\n")):
+        for node in cluster.nodes:
             file = tmp_path / f"{node}.toml"
-            file.write_text(file.read_text().replace('client = "127.0.0.1', f'{more}client = "0.0.0.0'))
+            file.write_text(file.read_text().replace('client = "127.0.0.1', 'insecure = true\nclient = "0.0.0.0'))
         cluster.start()
         await cluster.ready()
         await command(cluster, "cluster transfer-leader n2")
         async with cluster.http("n1", token=await cluster.token("shop", "submit")) as http:
             assert await cluster.roles() == ("n2", "n1")
             assert (await submit(http, "a", wait="done")).status_code == 200
-        shown, warning = await command(cluster, "status"), "plain connections beyond loopback"
-        assert [node for node in cluster.nodes if f"{node}: {warning}" in shown] == ["n1"]
-        assert [node for node in cluster.nodes if warning in str(cluster.log_lines(node))] == ["n1"]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import AsyncIterator
 from pathlib import Path
 from subprocess import Popen
@@ -10,10 +11,13 @@ from typing import Any
 import httpx
 import pytest_asyncio
 
+from fencepost.base.token import FencingToken
 from fencepost.jepsen.rigs.servers import reachable
+from fencepost.resources.http.adapter import HttpResource
 from fencepost.testing.cluster.local import free_port
 
 from ...cli.running import fork
+from ...resources.subjects import attempt
 from ...servers.http_api import HttpApi
 from ...waiting import eventually
 
@@ -75,6 +79,12 @@ class Proxy:
 
     def go(self) -> None:
         (self.api.folder / "go").touch()
+
+
+async def one(resource: HttpResource, term: int, operation_id: str, effect: str = "credit", **order: Any) -> Any:
+    made = attempt(operation_id, effect=effect)._replace(payload=json.dumps({"cents": 1, **order}).encode())
+    (outcome,) = await resource.execute(FencingToken(1, term), f"n{term}", [made])
+    return outcome
 
 
 def shown(term: int) -> dict[str, str]:

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import json
-from typing import Any
-
 import pytest
 from msgspec.structs import asdict
 
@@ -16,9 +13,8 @@ from fencepost.resources.http.adapter import HttpResource
 from fencepost.resources.http.effect import HttpEffect
 
 from ...resources.adapters import make_adapter
-from ...resources.subjects import attempt
 from ...servers.http_api import http_api, http_api_server
-from .serving_helpers import Proxy, proxy
+from .serving_helpers import Proxy, one, proxy
 
 __all__ = ["http_api", "http_api_server", "proxy"]
 
@@ -40,12 +36,6 @@ def resources(proxy: Proxy) -> list[HttpResource]:
         )
         for _ in range(2)
     ]
-
-
-async def one(resource: HttpResource, term: int, operation_id: str, effect: str = "credit", **order: Any) -> Any:
-    made = attempt(operation_id, effect=effect)._replace(payload=json.dumps({"cents": 1, **order}).encode())
-    (outcome,) = await resource.execute(FencingToken(1, term), f"n{term}", [made])
-    return outcome
 
 
 @pytest.mark.parametrize("keyed", [False, True])

@@ -44,7 +44,7 @@ RIGHT = [
 def test_correct_handler_passes_the_checks_of_its_guarantee(handler: Written, guarantee: str, ordered: bool) -> None:
     report = report_on(handler, guarantee, ordered=ordered)
     report.check(complete=True)
-    assert report.shown == report.standing == guarantee
+    assert report.shown == report.not_refuted == guarantee
 
 
 def test_correct_handler_passes_with_few_steps() -> None:

@@ -100,7 +100,7 @@ def test_plugin_imports_lazily() -> None:
     )
     environment = {**os.environ, "PYTHONPATH": str(ROOT / "src")}
     run = subprocess.run([sys.executable, "-c", program], env=environment, capture_output=True, text=True, check=True)
-    assert set(run.stdout.split()) == {"fencepost", "fencepost.jepsen", "fencepost.testing.contracts", MODULE}
+    assert set(run.stdout.split()) == {"fencepost", "fencepost.testing", "fencepost.testing.contracts", MODULE}
 
 
 @pytest.mark.parametrize("name", ["CellReport", "ContractViolated", "NotShown", "Report", "Verdict", "World"])

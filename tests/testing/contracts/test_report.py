@@ -123,7 +123,7 @@ def test_violated_check_has_findings_and_reproduction() -> None:
     assert bad.verdict is Verdict.VIOLATED
     assert bad.seen[0] == "token 1.1 after 1.2 got done, expected STALE_LEADER"
     assert bad.reproduce == "effect_contract(ledger_world, 'fenced', only=[\"stale-after-newer\"])"
-    assert bad.rather == "keyed"
+    assert bad.fallback == "keyed"
     assert report.cell("stale-after-newer") is bad
     with pytest.raises(ContractViolated, match="this would be: keyed"):
         report.check()
@@ -170,7 +170,7 @@ def test_guarantee_is_reported_as_demonstrated_only_if_all_its_checks_passed() -
     held = cell("first", fenced=Verdict.HELD, keyed=Verdict.HELD, naked=Verdict.HELD)
     missing = cell("second", fenced=Verdict.NOT_SHOWN, keyed=Verdict.NOT_PROMISED, naked=Verdict.NOT_PROMISED)
     report = Report("Subject", Guarantee.FENCED, (held, missing))
-    assert (report.shown, report.standing) == ("keyed", "fenced")
+    assert (report.shown, report.not_refuted) == ("keyed", "fenced")
     assert report.summary() == (
         "Subject: fenced declared, keyed shown; 1 held, 0 violated, 1 not shown, 0 not promised"
     )

@@ -80,6 +80,6 @@ def test_library_code_is_interrupted_line_by_line_only_if_the_library_is_listed(
     assert Files([Path(library).parent]).hold(library)
 
 
-@pytest.mark.parametrize("module", ["resources.python.adapter", "runtime.config.settings", "raft.ports", "testing"])
+@pytest.mark.parametrize("module", ["resources.python.adapter", "server.config.settings", "raft.ports", "testing"])
 def test_no_part_of_fencepost_counts_as_the_users_code(module: str) -> None:
     assert not Files([]).hold(import_module(f"fencepost.{module}").__file__)

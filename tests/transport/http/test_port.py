@@ -18,7 +18,6 @@ from fencepost.transport.http import port as http_port
 from fencepost.transport.http.messages import CONNECTION, HttpAnswer, HttpRequest, buffered, json_answer
 from fencepost.transport.http.port import HttpPort
 
-from ...own_network import in_own_network
 from ...waiting import eventually_async
 
 
@@ -213,22 +212,6 @@ async def test_idle_connections_cannot_block_a_health_probe() -> None:
         assert len(server.open) <= 3
         for _, writer in idle:
             await gone(writer)
-
-
-@pytest.mark.parametrize(
-    ("host", "exposed"),
-    [("127.0.0.1", False), pytest.param("0.0.0.0", True, marks=pytest.mark.endure), ("127.0.0.9", False)],
-)
-async def test_the_port_knows_whether_it_listens_beyond_loopback(request, host: str, exposed: bool) -> None:
-    if exposed and not in_own_network(request):
-        return
-    server = HttpPort(f"{host}:0", buffered(echo))
-    assert not server.exposed
-    await server.start()
-    try:
-        assert server.exposed is exposed
-    finally:
-        await server.close()
 
 
 async def test_address_in_use_is_reported_and_close_skips_idle_clients(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -2,13 +2,9 @@
 
 from __future__ import annotations
 
-from contextlib import nullcontext
-
 import pytest
-from msgspec import structs
 from structlog.testing import capture_logs
 
-from fencepost.base.drills import DRILL_ORIGIN
 from fencepost.base.errors import (
     ClusterMismatch,
     DirectoryCopied,
@@ -17,10 +13,8 @@ from fencepost.base.errors import (
     InstanceChanged,
     TransportError,
 )
-from fencepost.base.holds import HOLD_ORIGIN
 from fencepost.transport.peers.identities import PeerIdentities
 from fencepost.transport.wire.handshake import LocalNode, hello_to_peer, welcome_to_client, welcome_to_peer
-from fencepost.transport.wire.history import History
 
 from ..samples import local_node
 
@@ -133,23 +127,3 @@ def test_restarted_peer_is_admitted_only_once_its_earlier_process_is_gone(still_
         with pytest.raises(DirectoryCopied) as caught:
             meet(known, refused, dialled=dialled)
         assert caught.value.code == ("ALREADY_RUNNING" if still_running else "DIRECTORY_COPIED")
-
-
-def test_drill_refuses_a_peer_whose_version_knows_no_drills() -> None:
-    known, hello = identities(), hello_to_peer(n2(1, "aaaa"), "n1")
-    known.history.origin = f"{DRILL_ORIGIN}backup at index 1"
-    with pytest.raises(HandshakeRefused, match="this is a drill"):
-        known.check_hello(structs.replace(hello, drills=False))
-    known.check_hello(hello)
-
-
-@pytest.mark.parametrize(
-    ("is_held", "has_joined", "is_refused"), [(True, False, True), (False, False, False), (True, True, False)]
-)
-def test_version_that_knows_no_holds_joins_only_after_the_release(is_held, has_joined, is_refused) -> None:
-    origin = f"{HOLD_ORIGIN}backup at index 1"
-    known = PeerIdentities(N1._replace(history=History("n1", origin=origin, is_held=lambda: is_held)), {}, None, None)
-    hello = structs.replace(hello_to_peer(n2(1, "aaaa"), "n1"), holds=False, origin=origin * has_joined)
-    with pytest.raises(HandshakeRefused, match="is held") if is_refused else nullcontext():
-        known.check_hello(hello)
-    known.check_hello(structs.replace(hello, holds=True))

@@ -10,6 +10,7 @@ import pytest
 from msgspec import structs
 
 from fencepost.base.errors import FrameInvalid
+from fencepost.transport.door import Door
 from fencepost.transport.tls.contexts import Files
 from fencepost.transport.tls.layer import ClientLayer
 from fencepost.transport.tls.server import HandshakeQueue
@@ -107,8 +108,9 @@ async def test_mutated_handshakes_end_cleanly_and_cannot_bypass_tls(tmp_path, se
     rng, pki, node = random.Random(seed), Pki(tmp_path), FakeNode()
     tls = pki.node() if secure else None
     anonymous, tls_hello = Files(pki.ca, None, None).context(server=False), client_hello(pki.ca)
-    peers = transport_of(local_node("n1"), "127.0.0.1:0", {}, tls=tls)
-    node.listener = node.make_listener("127.0.0.1:0", tls=tls)
+    door = Door(insecure=True)  # The kernel knows nothing of these sockets, and only TLS shall keep them out.
+    peers = transport_of(local_node("n1"), "127.0.0.1:0", {}, tls=tls, door=door)
+    node.listener = node.make_listener("127.0.0.1:0", tls=tls, door=door)
     targets = [(node.listener, hello_of_client()), (peers._port, hello_to_peer(local_node("n2"), "n1"))]
     admitted = encrypted = 0
     await peers.start()

@@ -35,6 +35,7 @@ path = "shop.db"
 PAYMENTS = """
 [resources.payments]
 kind = "http"
+guarantee = "keyed"
 url = "{url}"
 backoff = "{backoff}"
 backoff_max = "{backoff}"

@@ -1,0 +1,56 @@
+"""Finds the parameters that a statement takes as text and converts itself, as in ``NULLIF($1, '')::numeric``.
+
+The server reports such a parameter only as text, so its value would escape the checks of the type that it becomes.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+
+_TYPE = r"""(?:\w+|"[^"]+")(?:\.(?:\w+|"[^"]+"))?(?:\s+precision)?"""
+_TOKENS = re.compile(
+    rf"""(?P<skipped>--[^\n]*|/\*.*?\*/)|'[^']*'|"[^"]*"|\$(?P<parameter>\d+)|::\s*(?P<cast>{_TYPE})(?:\[\])*"""
+    rf"|\bas\s+(?P<named>{_TYPE})(?![\w(])|\bas\s+(?P<sized>{_TYPE})(?=\()|(?P<function>\w*)\(|\w+|\S",
+    re.IGNORECASE | re.DOTALL,
+)
+_KEEP_TEXT = frozenset(
+    {
+        *("", "cast", "nullif", "coalesce", "trim", "btrim", "ltrim", "rtrim", "lower", "upper", "concat", "left"),
+        *("right", "replace", "regexp_replace", "translate", "split_part", "substr", "substring", "unnest"),
+        "string_to_array",
+    }
+)
+"""The functions whose result can be the text of an argument. The empty name stands for plain parentheses."""
+
+
+def conversions_of(sql: str) -> Iterator[tuple[int, str]]:
+    """The number of a parameter and the name of a type, for each cast that the parameter's text can reach."""
+    calls: list[tuple[str, set[int]]] = [("", set())]
+    operand: set[int] = set()
+    for token in _TOKENS.finditer(sql):
+        function, parameters = calls[-1]
+        if token["skipped"]:
+            continue
+        if token["cast"]:
+            yield from ((number, token["cast"]) for number in operand)
+            continue
+        operand = set()
+        if token["parameter"]:
+            operand = {int(token["parameter"])}
+        elif token["function"] is not None:
+            calls.append((token["function"].lower(), set()))
+        elif token[0] == ")" and len(calls) > 1:
+            calls.pop()
+            operand = parameters if function in _KEEP_TEXT else set()
+        elif token[0].lower() == "select":
+            calls[-1] = ("select", parameters)
+        elif function == "cast" and (name := token["named"] or token["sized"]):
+            yield from ((number, name) for number in parameters)
+        calls[-1][1].update(operand)
+
+
+def expected_texts(sql: str, number: int) -> frozenset[str]:
+    """The literals that the SQL compares a parameter with, as in ``NULLIF($1, 'nan')``. Its author expects those."""
+    runs = re.findall(rf"\${number}\b((?:[\s,()=]|::\s*text\b|'[^']*'|\b(?:when|in)\b)*)", sql, re.IGNORECASE)
+    return frozenset(re.findall(r"'([^']*)'", " ".join(runs)))
