@@ -43,7 +43,7 @@ class _Builder:
         if isinstance(info, types.Metadata):
             return self.of_type(info.type)
         if isinstance(info, types.CustomType) and is_model(info.cls):
-            return self._of_schema(dict(info.cls.__pydantic_core_schema__), {})  # type: ignore[attr-defined]
+            return self._of_schema(dict(info.cls.__pydantic_core_schema__), {})  # type: ignore[attr-defined]  # A pydantic model.
         return self._numbered(info, lambda: self._type_shape(info))
 
     def _type_shape(self, info: types.Type) -> Shape | None:

@@ -69,7 +69,7 @@ class WorkerServer(uvicorn.Server):
                 self._verdict: dict[str, bool] = {}
                 super().__init__(app_state=self._verdict, **options)
 
-            def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
+            def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]  # It is a stream.
                 self._verdict["admitted"] = door.admits(*map(transport.get_extra_info, ("peername", "sockname")))
                 super().connection_made(transport)
 

@@ -162,7 +162,7 @@ def mailed(context: EffectContext, ending: Ending[Order, bool], session: Session
     session.execute(orders.update().filter_by(ticket=ending.request.ticket).values(mail=str(ending.state)))
 
 
-@outbox.effect(resource="payments", on_end=charged, **SETTINGS["charge"])  # type: ignore[untyped-decorator]
+@outbox.effect(resource="payments", on_end=charged, **SETTINGS["charge"])  # type: ignore[untyped-decorator]  # Settings of any type.
 def charge(context: EffectContext, order: Order) -> bool:
     send("charge", order, key=context.operation_id)
     return True
