@@ -11,7 +11,8 @@ from collections.abc import Iterator
 _TYPE = r"""(?:\w+|"[^"]+")(?:\.(?:\w+|"[^"]+"))?(?:\s+precision)?"""
 _TOKENS = re.compile(
     rf"""(?P<skipped>--[^\n]*|/\*.*?\*/)|'[^']*'|"[^"]*"|\$(?P<parameter>\d+)|::\s*(?P<cast>{_TYPE})(?:\[\])*"""
-    rf"|\bas\s+(?P<named>{_TYPE})(?![\w(])|\bas\s+(?P<sized>{_TYPE})(?=\()|(?P<function>\w*)\(|\w+|\S",
+    rf"|\bas\s+(?P<named>{_TYPE})(?![\w(])|\bas\s+(?P<sized>{_TYPE})(?=\()"
+    r"|(?<!\.)\b(?P<keyword>case|when|then|else|end)\b|(?P<function>\w*)\(|\w+|\S",
     re.IGNORECASE | re.DOTALL,
 )
 _KEEP_TEXT = frozenset(
@@ -22,6 +23,7 @@ _KEEP_TEXT = frozenset(
     }
 )
 """The functions whose result can be the text of an argument. The empty name stands for plain parentheses."""
+_BRANCHES = frozenset({"when", "then", "else"})
 
 
 def conversions_of(sql: str) -> Iterator[tuple[int, str]]:
@@ -35,9 +37,15 @@ def conversions_of(sql: str) -> Iterator[tuple[int, str]]:
         if token["cast"]:
             yield from ((number, token["cast"]) for number in operand)
             continue
-        operand = set()
+        operand, keyword = set(), (token["keyword"] or "").lower()
         if token["parameter"]:
             operand = {int(token["parameter"])}
+        elif keyword == "case":
+            calls.append(("when", set()))
+        elif keyword == "end" and function in _BRANCHES:
+            operand = calls.pop()[1]
+        elif keyword in _BRANCHES and function in _BRANCHES:
+            calls[-1] = (keyword, parameters)
         elif token["function"] is not None:
             calls.append((token["function"].lower(), set()))
         elif token[0] == ")" and len(calls) > 1:
@@ -47,7 +55,8 @@ def conversions_of(sql: str) -> Iterator[tuple[int, str]]:
             calls[-1] = ("select", parameters)
         elif function == "cast" and (name := token["named"] or token["sized"]):
             yield from ((number, name) for number in parameters)
-        calls[-1][1].update(operand)
+        if calls[-1][0] != "when":  # A condition's text is not the result of its CASE, so it may be any word.
+            calls[-1][1].update(operand)
 
 
 def expected_texts(sql: str, number: int) -> frozenset[str]:

@@ -141,7 +141,8 @@ class Statement:
                 break
         table = self.target if self._showing_rows else ""
         columns = connection.execute("SELECT name, type FROM pragma_table_info(?)", (table,)).fetchall()
-        self._text = TextInNumbers(self.sql, dict(zip(self._names, self._fields, strict=True)), columns)
+        fields = dict(zip(self._names, self._fields, strict=True))
+        self._text = TextInNumbers(self.sql, fields, columns, () if authorizer.inserts else authorizer.updated)
 
     def _check_cascades(self, keys: Sequence[tuple[str, str, bool]], found: _Authorizer) -> None:
         """SQLite ignores foreign keys by default, so a statement's author may not expect it to change other rows."""
@@ -240,9 +241,13 @@ class _Authorizer:
         """Those in which rows are updated or deleted."""
         self.target = ""
         """The table that the statement writes to directly. SQLite reports it before tables that triggers write to."""
+        self.inserts = False
+        """Whether the statement itself inserts rows, as an upsert also does."""
+        self.updated: set[str] = set()
+        """The columns of the target that the statement itself updates."""
 
     def __call__(
-        self, action: int, table: str | None, _column: str | None, database: str | None, trigger: str | None
+        self, action: int, table: str | None, column: str | None, database: str | None, trigger: str | None
     ) -> int:
         if action not in _WRITES or table is None:
             return sqlite3.SQLITE_OK
@@ -252,6 +257,10 @@ class _Authorizer:
                 if action != sqlite3.SQLITE_INSERT:
                     self.changed.add(table)
                 self.target = self.target or table
+                if table == self.target and trigger is None:
+                    self.inserts |= action == sqlite3.SQLITE_INSERT
+                    if action == sqlite3.SQLITE_UPDATE and column:
+                        self.updated.add(column)
             return sqlite3.SQLITE_OK
         # Guard triggers update their counters in the ledger tables.
         return sqlite3.SQLITE_OK if trigger is not None and trigger.startswith(GUARD_PREFIX) else sqlite3.SQLITE_DENY

@@ -11,7 +11,8 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from itertools import dropwhile, takewhile
 from typing import Any
 
 from ..common.sql.values import misfit
@@ -26,11 +27,12 @@ _ARITHMETIC = frozenset("+-*/%")
 _TIGHTER = frozenset({"||", "->", "->>"})
 _PASSING = frozenset({"nullif", "coalesce", "ifnull", "trim"})
 _OF_NUMBERS = frozenset({"abs", "round"})
+_COMPARING = frozenset({"=", "!", "<", ">", "is", "not", "in", "when"})
 _ADVICE = "send a plain number such as 12.5, or null"
 
 
 def _operands(sql: str) -> dict[str, set[str]]:
-    """The parameters that the SQL computes with, each with the texts that a NULLIF removes before that."""
+    """The parameters that the SQL computes with, each with the texts that it compares them with or a NULLIF removes."""
     tokens = ["", "", *(each for each in _TOKENS.findall(sql) if not each.startswith(("--", "/*"))), "", "", ""]
     closing, opened = {}, []
     for at, token in enumerate(tokens):
@@ -58,20 +60,36 @@ def _operands(sql: str) -> dict[str, set[str]]:
         is_cast = function == "cast" and tokens[last + 1].lower() == "as" and _NUMERIC.search(tokens[last + 2])
         if not beside & _TIGHTER and (beside & _ARITHMETIC or function in _OF_NUMBERS or is_cast):
             found[token[1:]] = found.get(token[1:], removed) & removed
-    return found
+    return {name: removed | _compared(tokens, name) for name, removed in found.items()}
+
+
+def _compared(tokens: Sequence[str], name: str) -> set[str]:
+    """The literals that the SQL compares a parameter with, as in ``:v = ''``. Its author expects those."""
+    texts: set[str] = set()
+    for at in (at for at, token in enumerate(tokens) if token in (f":{name}", f"@{name}", f"${name}")):
+        after = list(dropwhile(lambda each: each == ")", tokens[at + 1 :]))
+        if after[0].lower() in _COMPARING:
+            run = takewhile(lambda each: each.lower() in _COMPARING or each.startswith(("'", "(", ",")), after)
+            texts.update(each[1:-1] for each in run if each.startswith("'"))
+    return texts
 
 
 class TextInNumbers:
     """The checks for one statement. They raise :class:`NotBindable`.
 
     ``fields`` maps the name of each parameter to its spelling in messages. ``columns`` has the names and declared types
-    in the rows that the statement writes, and is empty if those cannot be read back.
+    in the rows that the statement writes, and is empty if those cannot be read back. ``updated`` has the columns that
+    an UPDATE sets, and is empty for other statements.
     """
 
-    def __init__(self, sql: str, fields: Mapping[str, str], columns: Iterable[tuple[str, str]]) -> None:
+    def __init__(
+        self, sql: str, fields: Mapping[str, str], columns: Iterable[tuple[str, str]], updated: Collection[str] = ()
+    ) -> None:
         self._fields = fields
         self._operands = {fields[name]: removed for name, removed in _operands(sql).items() if name in fields}
-        self._columns = {name for name, kind in columns if _NUMERIC.search(kind)}
+        self._numeric = {name for name, kind in columns if _NUMERIC.search(kind)}
+        self._columns = self._numeric.intersection(updated or self._numeric)
+        """The numeric columns that are written. Text in the others was there before, so it must not fail a command."""
         self._untraced = set(fields) if self._columns else set()
         """The parameters whose strings have not yet been seen in a column for text, and so still need checking."""
 
@@ -98,5 +116,5 @@ class TextInNumbers:
                 why = f"and the column {numeric[0]} is for numbers; {_ADVICE}"
                 raise misfit(self._fields[name], parameters[name], why)
             # If two parameters have the same text, the row does not show which of them it holds.
-            if holders and [*texts.values()].count(text) == 1:
+            if not self._numeric.issuperset(holders) and [*texts.values()].count(text) == 1:
                 self._untraced.discard(name)

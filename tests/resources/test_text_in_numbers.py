@@ -51,6 +51,21 @@ def test_the_sql_can_give_a_word_its_meaning(db):
     assert db.sql("SELECT v FROM t") == [(None,), (None,)]
 
 
+@pytest.mark.parametrize(
+    "expression",
+    [
+        "CASE WHEN :v='' THEN NULL ELSE :v+0 END",
+        "CASE WHEN trim(:v) <> '' THEN :v + 0 END",
+        "CASE WHEN :v IN ('n/a', '') THEN NULL ELSE :v + 0 END",
+        "CASE :v WHEN '' THEN NULL ELSE :v + 0 END",
+    ],
+)
+def test_sqlite_takes_a_word_that_the_parameter_is_compared_with(lite, expression):
+    lite.effect(f"INSERT INTO t VALUES ({expression}, :v, 'nan')", schema="CREATE TABLE t (v INT, a TEXT, b TEXT)")
+    assert lite.states('""', '"7"', '"nan"') == "succeeded succeeded failed"
+    assert lite.sql("SELECT v FROM t") == [(None,), (7,)]
+
+
 @pytest.mark.slow
 @pytest.mark.servers
 @pytest.mark.parametrize(
@@ -70,6 +85,9 @@ def test_the_sql_can_give_a_word_its_meaning(db):
         (":v::time", "10:00", ["now", "allballs"]),
         (":v::tstzrange", "[2027-01-31,infinity)", ["[now,)"]),
         ("CASE WHEN :v = 'infinity' THEN 'infinity' ELSE :v::date END", "infinity", ["now"]),
+        ("CASE WHEN :v = '' THEN NULL ELSE :v END::numeric", "", NOT_NUMBERS),
+        ("CASE WHEN(:v <> '')THEN(CASE WHEN true THEN :v END)END::numeric", "1.5", NOT_NUMBERS),
+        ("CASE WHEN :v LIKE 'n%' THEN 1 ELSE 2 END::numeric", "nan", []),
         ("(SELECT 1 WHERE :v = 'a')::numeric", "nan", []),
     ],
 )
@@ -120,6 +138,16 @@ def test_text_that_a_row_had_before_fails_no_command(lite):
     assert lite.states('"a"') == "succeeded"
     lite.effect("UPDATE t SET note = :v RETURNING name")
     assert lite.states('"a"') == "failed"
+
+
+@pytest.mark.parametrize("start", ["", "WITH unused AS (SELECT 1) "])
+def test_an_update_is_not_blamed_for_a_column_that_it_leaves_alone(lite, start):
+    schema = "CREATE TABLE t (age INTEGER, n INTEGER, note TEXT); INSERT INTO t VALUES ('', 0, 'old')"
+    lite.effect(f"{start}UPDATE t SET note = :v, N = n + 1", schema=schema)
+    assert lite.states('""') == "succeeded"
+    assert lite.sql("SELECT * FROM t") == [("", 1, "")]
+    lite.effect(f"{start}UPDATE t SET N = NULLIF(:v, ''), note = 'new'")
+    assert lite.states('""', '"nan"') == "succeeded failed"
 
 
 def test_inserts_are_merged_once_the_columns_that_receive_strings_are_known(lite):
