@@ -14,6 +14,7 @@ from pathlib import Path
 from ...base.values import decode_text
 
 SECRET_BYTES_MAX = 64 << 10
+SECRET_CHARACTERS_MIN = 16
 POLL_S = 0.5
 """How often the files are read."""
 
@@ -42,6 +43,14 @@ def read_secret(environment: Mapping[str, str], place: str) -> str:
     if not secret:
         raise ValueError(f"the file {place} is empty")
     return secret
+
+
+def parse_secrets(text: str) -> tuple[str, ...]:
+    """One secret, or several during a rotation, separated by commas or white space. Raises ValueError."""
+    secrets = tuple(text.replace(",", " ").split())
+    if not secrets or min(map(len, secrets)) < SECRET_CHARACTERS_MIN:
+        raise ValueError(f"a secret needs at least {SECRET_CHARACTERS_MIN} characters, without spaces or commas")
+    return secrets
 
 
 def secret_files(value: object) -> Iterator[SecretFile]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
@@ -14,6 +13,7 @@ from ...outbox.resource import Guarantee, Resource
 from ..common.errors import misconfigured
 from ..common.http.request import basic_credentials
 from ..common.registration import Finding
+from ..common.secret_files import parse_secrets
 from ..common.shared_settings import VARIABLE, check_opt_in, http_url, parse_http_url, secret_key
 from ..common.tls import TlsSettings
 from .adapter import HttpResource
@@ -150,8 +150,11 @@ class Settings(TlsSettings):
         authorization = self.authorization_env and self.secret(environment, self.authorization_env)
         headers = tuple((name, self.secret(environment, variable)) for name, variable in self.headers_env)
         if self.secret_env:
-            # During a rotation the proxy accepts each of the secrets, so the first will do.
-            headers += ((SECRET_HEADER, re.split(r"[,\s]", self.secret(environment, self.secret_env).strip())[0]),)
+            try:
+                # During a rotation the proxy accepts each of the secrets, so the first will do.
+                headers += ((SECRET_HEADER, parse_secrets(self.secret(environment, self.secret_env))[0]),)
+            except ValueError as error:
+                raise misconfigured(self.name, str(error), f"correct {self.secret_env}") from None
         if not authorization.isascii() or not authorization.isprintable():
             raise misconfigured(self.name, "its authorization contains characters that a header cannot carry")
         return (*headers, (self.authorization_header, authorization)) if authorization else headers

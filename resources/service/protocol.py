@@ -34,7 +34,6 @@ OUTCOME_BYTES_MAX = 72 << 10
 BATCH_LIMIT_MAX = 256
 TRANSIT_S = 1.0
 """How long a call may take to reach a worker before the delay is deducted from its timeout."""
-SECRET_CHARACTERS_MIN = 16
 
 STATUSES = {
     "done": AttemptStatus.SUCCEEDED,
@@ -250,14 +249,6 @@ class Reply(Verdict, kw_only=True, omit_defaults=True):
 def seconds_of(duration_ns: int) -> float:
     """A duration as a message can hold it."""
     return min(duration_ns / 1e9, SECONDS_MAX)
-
-
-def parse_secrets(text: str) -> tuple[str, ...]:
-    """One secret, or several during a rotation, separated by commas or white space. Raises ValueError."""
-    secrets = tuple(text.replace(",", " ").split())
-    if not secrets or min(map(len, secrets)) < SECRET_CHARACTERS_MIN:
-        raise ValueError(f"a secret needs at least {SECRET_CHARACTERS_MIN} characters, without spaces or commas")
-    return secrets
 
 
 def signatures(secrets: Sequence[str], body: bytes) -> list[str]:

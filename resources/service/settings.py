@@ -11,10 +11,11 @@ from ...base.units import SECOND
 from ...outbox.resource import Guarantee, Resource
 from ..common.errors import misconfigured
 from ..common.handlers import HandlerSettings
+from ..common.secret_files import parse_secrets
 from ..common.shared_settings import VARIABLE, http_url
 from ..common.tls import TlsSettings
 from .adapter import ServiceEffect, ServiceResource
-from .protocol import BATCH_LIMIT_MAX, parse_secrets
+from .protocol import BATCH_LIMIT_MAX
 
 
 @dataclass(frozen=True, kw_only=True)

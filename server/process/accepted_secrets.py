@@ -5,8 +5,7 @@ from __future__ import annotations
 import time
 
 from ...base.logs import get_logger
-from ...resources.common.secret_files import SecretFile, read_secret
-from ...resources.service.protocol import parse_secrets
+from ...resources.common.secret_files import SecretFile, parse_secrets, read_secret
 
 REREAD_S = 1.0
 MAKE_A_SECRET = "`openssl rand -hex 32` makes a secret"

@@ -371,7 +371,7 @@ LIMITS = {
         ("resources.service.protocol:CALL_BYTES_MAX", "A call to a worker", "Refused; the command waits"),
         ("resources.service.protocol:REPLY_BYTES_MAX", "A worker's reply", "The outcome is unknown"),
         ("resources.service.protocol:CLOCK_SKEW_MAX_S", "Clock skew to a worker", "Refused; the command waits"),
-        ("resources.service.protocol:SECRET_CHARACTERS_MIN", "Shortest secret", "CONFIG_INVALID"),
+        ("resources.common.secret_files:SECRET_CHARACTERS_MIN", "Shortest secret", "CONFIG_INVALID"),
     ],
     "Sources": [
         ("sources.table:BATCH_ROWS", "Rows per batch", ""),

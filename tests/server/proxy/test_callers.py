@@ -2,7 +2,7 @@
 
 import pytest
 
-from fencepost.base.errors import ResourceUnavailable
+from fencepost.base.errors import ConfigurationError, ResourceUnavailable
 from fencepost.base.token import FencingToken
 from fencepost.outbox.resource import AttemptStatus
 from fencepost.resources.http.adapter import HttpResource
@@ -57,6 +57,13 @@ def test_start_and_check_give_the_same_refusal(proxy):
     assert reason.encode() in refused(start("proxy", "--config", path))
     proxy.write(listen='"192.0.2.1:7301"', secret_env='"SECRET"')
     assert [run("proxy", "--config", path, "--check", SECRET=each).exit_code for each in ("short", NEW)] == [2, 0]
+
+
+def test_a_resource_reads_its_secrets_as_the_proxy_does():
+    settings = Settings(name="api", url="http://127.0.0.1:7301", proxied=True, secret_env="SECRET")
+    assert settings.secret_headers({"SECRET": f", {NEW} {OLD}"}) == (("X-Fencepost-Secret", NEW),)
+    with pytest.raises(ConfigurationError, match="at least 16 characters"):
+        settings.secret_headers({"SECRET": "short"})
 
 
 async def test_commands_of_a_resource_with_the_wrong_secret_wait(proxy):
