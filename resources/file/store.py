@@ -158,9 +158,10 @@ class FileStore:
         state.lines = plan.lines
         state.extensions = [Extension(path, *planned) for path, planned in plan.appends.items()]
         state.moves = [Move(path, f"{epoch.rank}-{revision}-{place}") for place, path in enumerate(plan.writes)]
-        for move in state.moves:
-            self._calls.write(self._at("staged", move.staged), plan.writes[move.path], modes_within(self._root)[0])
         if state.moves:
+            mode, _ = modes_within(self._root)
+            for move in state.moves:
+                self._calls.write(self._at("staged", move.staged), plan.writes[move.path], mode)
             self._calls.sync_folder(self._at("staged"))
         ready = self._at("epochs", epoch.name, "state")
         try:
@@ -183,9 +184,10 @@ class FileStore:
                     with contextlib.suppress(FileNotFoundError):
                         self._calls.rename(self._at("staged", move.staged), name, folder)
                     self._calls.sync(folder)
+            mode, _ = modes_within(self._root)
             for extension in state.extensions:
                 with self._parent(extension.path) as (folder, name):
-                    self._calls.write_at(name, extension.offset, extension.data, folder, modes_within(self._root)[0])
+                    self._calls.write_at(name, extension.offset, extension.data, folder, mode)
                     self._calls.sync(folder)
         except OSError as error:
             raise ResourceUnavailable(
