@@ -168,7 +168,7 @@ def _cluster(entry: Entry) -> dict[str, Any]:
         case Scan():
             del content["after"]
             content["after_bytes"] = len(change.after)
-    # From feature level 6, a disagreement is stored without words. Scripts of 0.5.0 still read these two fields.
+    # From feature level 6, a disagreement is stored without words. Scripts rely on always finding these two fields.
     for found in content.get("record", {}).get("disagreements", ()):
         found.setdefault("message", f"{content['key']} disagrees with the log ({found['evidence']})")
         found.setdefault("remedy", "fencepost status")

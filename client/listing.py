@@ -8,13 +8,10 @@ from typing import Protocol
 
 from ..api.commands import LIST_LIMIT_MAX, CommandSummary, ListCommands
 from ..api.method import R, Request
-from ..api.status import Status
 from ..base.times import Duration
 
 
 class _Client(Protocol):
-    async def status(self, *, timeout_s: Duration | None) -> Status: ...
-
     async def ask(self, request: Request[R], *, timeout_s: Duration | None) -> R: ...
 
 

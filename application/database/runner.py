@@ -82,6 +82,9 @@ class DatabaseRunner(HandlerRunner):
         return None if outcome is None else waits(outcome.error)
 
     def _with_digest(self, attempt: Attempt) -> Attempt:
-        """An older leader sends its workers no digest, so compute the one that the cluster has."""
+        """The leader sends no digest until it has learnt that the workers keep a ledger, as just after a deploy.
+
+        A record without one would say that the command was not applied, so compute the one that the cluster has.
+        """
         digest = attempt.digest or digest_fields(self.name, attempt.effect, attempt.lane, attempt.payload)
         return attempt._replace(digest=digest)

@@ -11,7 +11,6 @@ from itertools import compress
 from ...api.resources import GetEffectFields
 from ...api.status import GetStatus
 from ...base.errors import CommandInvalid, FencepostError
-from ...base.levels import METADATA_LEVEL
 from ...base.principal import PermissionDenied
 from ...base.shapes import Shape, columns_metadata, lacks_fields, unknown_fields
 from ...base.values import parse, shown
@@ -59,7 +58,6 @@ class Target:
                 target.unreachable = "" if isinstance(error, PermissionDenied) else error.message
                 return
             resources, target.last_index = status.resources, status.last_index
-            target.may_wait &= status.feature_level >= METADATA_LEVEL
             target.unknown_name = unknown_name(resources, resource, effect)
             target.may_have_scheduled = resource not in resources or resources[resource].scheduled > 0
             target.is_paused = resource in resources and resources[resource].pause is not None

@@ -184,8 +184,6 @@ class PeerIdentities:
         return error
 
     def _check_process(self, peer: str, instance_id: str, boot: int, process: str, *, dialled: bool) -> None:
-        if not process:
-            return  # Older versions do not send a process id.
         if process in self._copies.get(peer, ()):
             running = AlreadyRunning(
                 f"node {peer} is already running; process {process} was started on a copy of its data directory",

@@ -48,7 +48,7 @@ function stateCounts({ resources, held }, { state = "", ...filters }) {
   const shown = resources.filter((each) => each.name === (filters.resource ?? each.name));
   const counted = shown.map((each) => each.states);
   const scheduled = sum(shown, "scheduled");
-  const known = counted.length > 0 && counted.every(Boolean); // Older nodes do not count.
+  const known = counted.length > 0;
   const tab = (name, states, extra = 0) => {
     const total = known ? states.reduce((all, each) => all + sum(counted, each), extra) : null;
     const address = href("commands", name ? { ...filters, state: name } : filters);

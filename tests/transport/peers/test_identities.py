@@ -75,12 +75,6 @@ def test_lower_boot_number_is_refused_after_a_higher_one() -> None:
         meet(known, n2(6, "aaaa"))
 
 
-def test_a_peer_that_sends_no_process_id_is_not_checked_for_being_a_copy() -> None:
-    known = identities()
-    meet(known, n2(6, "aaaa"))
-    meet(known, n2(0, ""))
-
-
 def test_clients_get_no_process_identity() -> None:
     welcome = welcome_to_client(n2(6, "aaaa"))
     assert (welcome.boot, welcome.process) == (0, "")
