@@ -79,8 +79,6 @@ REPLACEMENT_LEVEL = 8
 """A new command can replace one that has had no effect."""
 STABLE_IDS_LEVEL = 8
 """A follow-up's id depends on its command and ending, so that it is the same after a restore."""
-RECORDED_LEVEL = 8
-"""Only the leader runs a ``SqliteMachine``'s program, if all members ask for that, and the entries hold its SQL."""
 
 # -- level 9 ---------------------------------------------------------------------------------------
 
@@ -92,5 +90,7 @@ LATE_CANCEL_LEVEL = 9
 """Every ended command records a cancellation, and a machine's later command under a cancelled id is a dead letter."""
 CONFIRMATION_LEVEL = 9
 """An operator can confirm that an ended command took no effect in the time that a restore has lost."""
+FIRST_ENDING_LEVEL = 9
+"""A full history keeps the command's first ending, so a history that shows no earlier ending has had none."""
 REDRIVE_IN_PLACE_LEVEL = 9
 """A dead letter that has blocked its lane keeps its lane position when it is redriven."""

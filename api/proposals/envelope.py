@@ -97,7 +97,7 @@ class Delivery(Envelope, frozen=True):
 
 
 class Recorded(msgspec.Struct, array_like=True, forbid_unknown_fields=True, frozen=True, gc=False):
-    """A proposal or a migration together with what it did on the leader. It needs ``RECORDED_LEVEL``.
+    """A proposal or a migration together with what it did on the leader. It needs feature level 8.
 
     The entry takes effect only if its Raft term is ``term``, the machine has applied exactly ``base`` proposals before
     it, and the machine's version is ``version``.

@@ -26,7 +26,7 @@ from ...base.errors import FencepostError, ResourceUnavailable
 from ...base.token import FencingToken
 from ...outbox.dispatch.policy import RetryPolicy
 from ...outbox.resource import Attempt, AttemptOutcome, Guarantee, QueryResult, QueryStatus
-from ...outbox.state.bookkeeping import HISTORY_ROWS_MAX
+from ...outbox.state.bookkeeping import has_all_endings
 from ...outbox.state.command_state import CommandState
 from ...outbox.state.follow_up_ids import follow_up_id_of
 from ...outbox.state.on_end import MACHINE, is_follow_up_id, is_timer
@@ -135,7 +135,7 @@ def _origin_of(outbox: OutboxState, attempt: Attempt) -> str:
     ending, count = msgspec.json.decode(attempt.payload, type=_Ending), "0"
     if ending.state != CommandState.SUCCEEDED and (command := outbox.commands.get(ending.command_id)) is not None:
         names = [follow_up_id_of(outbox, command, row) for row in command.rows if row.state == ending.state]
-        is_countable = attempt.operation_id in names and len(command.rows) < HISTORY_ROWS_MAX
+        is_countable = attempt.operation_id in names and has_all_endings(outbox, command)
         count = str(names.index(attempt.operation_id)) if is_countable else attempt.operation_id
     text = f"{ending.state}:{count}:{ending.command_id}"
     return "ending-" + hashlib.blake2b(text.encode(), digest_size=16).hexdigest()

@@ -5,19 +5,19 @@ from __future__ import annotations
 from collections import deque
 from typing import TypeVar
 
-from ...base.levels import FAILED_FOLLOW_UPS_LEVEL
+from ...base.levels import FAILED_FOLLOW_UPS_LEVEL, FIRST_ENDING_LEVEL
 from ...base.token import FencingToken
 from ...raft.core.entry import Entry
 from .command_state import CommandState
 from .loss_table import CommandLoss
 from .on_end import is_follow_up_id
-from .record import FINAL, TERMINAL, CommandRecord, HistoryRow
+from .record import AT_REST, FINAL, TERMINAL, CommandRecord, HistoryRow
 from .runs import note_run
 from .state import ActivationRecord, ElectionRecord, OutboxState
 from .state_digest import command_hash_sum, counters_hash, kept_row_hash, record_hash, schedule_hash, sum_of
 
 HISTORY_ROWS_MAX = 128
-"""The most history rows that a command keeps. Beyond this, only the first row and the most recent rows are kept."""
+"""The most history rows that a command keeps. Beyond this, it keeps its first row, its first ending and its latest."""
 
 FENCED = "fenced"
 """The value of ``Guarantee.FENCED``. After a claim, such a resource refuses earlier leaders' attempts."""
@@ -112,8 +112,17 @@ def _end(state: OutboxState, entry: Entry, command: CommandRecord, before: Comma
 
 def trim_history(state: OutboxState, commands: list[CommandRecord]) -> None:
     for command in commands:
-        if len(command.rows) > HISTORY_ROWS_MAX:
+        if len(rows := command.rows) > HISTORY_ROWS_MAX:
             note_run(state.runs, command)
-            gone = slice(1, len(command.rows) - HISTORY_ROWS_MAX + 1)
-            state.hash_sum = sum_of(state.hash_sum - sum([kept_row_hash(command, row) for row in command.rows[gone]]))
-            del command.rows[gone]
+            while len(rows) > HISTORY_ROWS_MAX:
+                gone = rows.pop(2 if rows[1].state in AT_REST and state.level >= FIRST_ENDING_LEVEL else 1)
+                state.hash_sum = sum_of(state.hash_sum - kept_row_hash(command, gone))
+
+
+def has_all_endings(state: OutboxState, command: CommandRecord) -> bool:
+    """Whether trimming cannot have taken an ending from the command's history."""
+    if len(command.rows) < HISTORY_ROWS_MAX:
+        return True
+    # A lower level may have trimmed a first ending, but a redrive then gave the command another lane position.
+    has_not_moved = state.level >= FIRST_ENDING_LEVEL and command.lane_position == command.index
+    return has_not_moved and command.rows[1].state not in AT_REST

@@ -8,6 +8,7 @@ from typing import TypeVar
 
 from ...base.levels import FOLLOW_UPS_LEVEL
 from .backlog import Backlog, Unplaced
+from .bookkeeping import HISTORY_ROWS_MAX
 from .codec import Enqueued
 from .command_state import CommandState
 from .record import AT_REST, FINAL, TERMINAL, CommandRecord
@@ -163,6 +164,7 @@ def _history_violations(state: OutboxState, command: CommandRecord) -> Iterator[
     for number, (row, following) in enumerate(pairwise(history)):
         if following.index < row.index or following.time_ns < row.time_ns:
             yield f"history row {number + 1} lies before the row above it"
-        # A long history is trimmed after its first row, so the first two rows need not form a legal transition.
-        if number and (row.state, following.state) not in ARROWS:
+        # A long history is trimmed after its first row and after its first ending, so those have no successor.
+        follows_gap = number == 0 or (number == 1 and row.state in AT_REST and len(history) == HISTORY_ROWS_MAX)
+        if not follows_gap and (row.state, following.state) not in ARROWS:
             yield f"history goes from {row.state} to {following.state}"

@@ -6,6 +6,8 @@ import pytest
 
 from fencepost import CommandInvalid, OnEnd
 from fencepost.base.values import DEPTH_MAX, parse
+from fencepost.machines.applying.endings import _origin_of
+from fencepost.outbox.dispatch.calls.batch import attempt_of
 from fencepost.outbox.state import codec, follow_ups
 from fencepost.outbox.state.bookkeeping import HISTORY_ROWS_MAX
 from fencepost.outbox.state.codec import Cancel, Command, Definitions, Discard, Enqueue, Outcome, OutcomeRow, Resolve
@@ -369,3 +371,23 @@ def test_result_that_was_not_kept_is_named_from_level_5(level, result, omitted):
     end(script, result=result)
     payload = json.loads(enqueue(script)[0].payload)
     assert (payload["request"], payload["result"], payload.get("omitted")) == ({}, None, omitted)
+
+
+def die_after(script, command, attempts):
+    """Returns the text from which a machine makes the ids of what it enqueues for that ending."""
+    for verdict in [AttemptVerdict.RETRY] * (attempts - 1) + [AttemptVerdict.DEAD]:
+        script.dispatch((command, command.attempt + 1))
+        script.outcome(command, command.attempt, verdict, error="503")
+    return _origin_of(script.machine, attempt_of(enqueue(script)[-1], 1))
+
+
+def test_first_ending_gives_a_machine_the_same_ids_after_any_number_of_attempts_and_later_ones_give_others():
+    first, later = set(), []
+    for attempts in (1, HISTORY_ROWS_MAX // 2, HISTORY_ROWS_MAX):
+        script = script_with(level=9)
+        script.write(Definitions(1, [(RESOURCE, "credit", OnEnd(MACHINE, "settle"))]))
+        first.add(die_after(script, command := script.submit("a"), attempts))
+        for _ in range(2):
+            script.amend(codec.Redrive("a", "", in_place=True))
+            later.append(die_after(script, command, HISTORY_ROWS_MAX))
+    assert (len(first), len(first | set(later))) == (1, 1 + len(later))

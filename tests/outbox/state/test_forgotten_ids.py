@@ -96,8 +96,9 @@ def test_older_level_keeps_no_ids_so_that_it_agrees_with_older_nodes():
         (default_id(1, NOON_NS, 0), False),
         (derived_id("a"), False),
         ("on-end-" + "0" * 32, False),
+        (f"proposal-1-{NOON_NS:x}-0", False),
     ],
-    ids=range(10),
+    ids=range(11),
 )
 def test_only_ids_that_could_return_unnoticed_need_a_hash(name, needs_hash):
     assert could_return(name, NOON_NS) is needs_hash
