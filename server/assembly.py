@@ -158,7 +158,6 @@ class WiredNode:
             history=self.history.history,
             has_machine=ports.machine is not None,
             machine_version=staging.applier.program.version if staging else 0,
-            command_kinds=staging.applier.program.kinds if staging else (),
             program=msgspec.msgpack.encode(staging.applier.program.abilities()) if staging else b"",
         )
         definitions = ports.definitions()

@@ -44,9 +44,6 @@ class Fields:
         """For the ``id`` of each record type: each field's type and default, by its key in the encoding."""
         self._learn(self.root)
         self.exist = bool(self._known)
-        tags = [getattr(each, "tag", None) for each in alternatives(self.root)]
-        self.tags = () if None in tags else tuple(map(str, tags))
-        """The tags, if the type is a tagged struct or a union of them."""
 
     def unknown(self, data: bytes) -> set[str]:
         """The fields of the MessagePack ``data`` that decoding drops."""

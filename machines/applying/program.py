@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from ...api.proposals.codec import Codec, fields_of
+from ...api.proposals.codec import Codec
 from ...api.proposals.envelope import ProposalRetention
 from ...base.errors import ConfigurationError, MachineTooOld
 from ...base.logs import get_logger
@@ -21,8 +21,6 @@ _LOG = get_logger("fencepost.embedding")
 
 MACHINE_VERSION_MAX = 10_000
 """The highest version. It is low because ``migrate`` runs for every version on the way, which rules out dates."""
-KINDS_BYTES_MAX = 8 << 10
-"""The most that the names of the kinds may add to a handshake. If they are longer, none is announced."""
 
 
 RULES_VERSION = 3
@@ -85,9 +83,6 @@ class Program:
         self.votes = self.abandons or self.compares
         self._commands = commands
         self.version = declared_version(machine)
-        tags = fields.tags if (fields := fields_of(commands)) else ()
-        self.kinds = tags if len(msgspec.msgpack.encode(tags)) <= KINDS_BYTES_MAX else ()
-        """The tags of the command's type. Empty if the type does not tell the kinds."""
 
     @cached_property
     def build(self) -> str:

@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Annotated
 
 import msgspec
 import pytest
 
 from fencepost import Busy, CommandInvalid, MachineTooOld, NoLeader, OutcomeUnknown
-from fencepost.api.proposals.codec import MsgpackCodec
-from fencepost.machines.applying.program import KINDS_BYTES_MAX, Policy, Program
 
 from ..embedded.upgrades import V1, V2, Fleet, Journal
 from ..waiting import eventually_async
@@ -69,17 +66,6 @@ async def test_a_new_kind_is_refused_until_every_connected_member_knows_it():
         assert await fleet.lines("n3") == ["Add"]
         await fleet.nodes["n1"].propose(Reset(), id="r")
         assert await fleet.lines("n3") == ["Add", "Reset"]
-
-
-def test_kinds_are_announced_only_if_tags_tell_all_of_them_and_fit_in_a_handshake():
-    long = msgspec.defstruct("Long", [], tag="x" * KINDS_BYTES_MAX)
-    types = (Annotated[Add | Reset, msgspec.Meta(title="t")], Add | int, dict, Add | long)
-    assert [Program(Old(), MsgpackCodec(each), MsgpackCodec(), Policy()).kinds for each in types] == [
-        ("Add", "Reset"),
-        (),
-        (),
-        (),
-    ]
 
 
 @simulated

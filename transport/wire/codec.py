@@ -111,8 +111,6 @@ class Hello(msgspec.Struct, frozen=True):
     """Whether a peer runs without an application's state machine."""
     machine_version: int = 0
     """The version of a peer's state machine; 0 if it has none or does not say. Above 0, it accepts ``Stalled``."""
-    command_kinds: tuple[str, ...] = ()
-    """The kinds of command that this machine decodes; empty if they are not known."""
     reports: bool = False
     """Whether the sender accepts ``NodeReport``."""
     to_instance_id: str = ""
@@ -161,7 +159,6 @@ class Welcome(msgspec.Struct, frozen=True):
     origin: str = ""
     no_machine: bool = False
     machine_version: int = 0
-    command_kinds: tuple[str, ...] = ()
     reports: bool = False
     drills: bool = False
     program: bytes = b""

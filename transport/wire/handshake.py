@@ -80,7 +80,6 @@ class LocalNode(NamedTuple):
     has_machine: bool = True
     """Whether the node runs with an application's state machine."""
     machine_version: int = 0
-    command_kinds: tuple[str, ...] = ()
     program: bytes = b""
     forwarding_port: int = 0
     """For the fields from ``machine_version`` to here, see :class:`~.codec.Hello`."""
@@ -126,7 +125,6 @@ def welcome_to_peer(local: LocalNode) -> Welcome:
         origin="" if local.history is None else local.history.origin,
         no_machine=not local.has_machine,
         machine_version=local.machine_version,
-        command_kinds=local.command_kinds,
         program=local.program,
         forwarding_port=local.forwarding_port,
     )
