@@ -58,7 +58,7 @@ class SourceHealth:
             exposures=progress.exposures,
         )
         if self._exchange:
-            facts.shortfall, facts.keep_rows = self._exchange.shortfall, bool(self._exchange.keep_ns)
+            facts.shortfall = self._exchange.shortfall
         if survey and survey.refused_rows:
             row_id, *_, error = survey.refused_rows[0]
             facts.refused = survey.refused

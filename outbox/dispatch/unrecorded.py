@@ -144,8 +144,7 @@ class UnrecordedAttempts:
     @staticmethod
     def _overlooks_repeat(managed: ManagedResource, age_ns: int) -> bool:
         """Whether the resource would not recognise a command that it may have had this long ago."""
-        horizons = managed.definition.dispatch.horizon_ns, capabilities(managed.resource).retry_horizon_ns
-        has_forgotten = managed.resource.guarantee is Guarantee.KEYED and any(0 < each < age_ns for each in horizons)
+        has_forgotten = managed.resource.guarantee is Guarantee.KEYED and 0 < managed.definition.horizon_ns < age_ns
         return has_forgotten or overlooks_repeats(managed.resource)
 
     def reached(self, time_ns: int) -> None:
@@ -182,8 +181,7 @@ class UnrecordedAttempts:
             return False
         start_ns = self._reached_ns + max(command.not_before_ns - self._now_ns(), 0)
         age_ns = start_ns - min(began_ns(command), command.not_before_ns or start_ns)
-        horizons = managed.definition.dispatch.horizon_ns, capabilities(managed.resource).retry_horizon_ns
-        return 0 < command.deadline_ns <= start_ns or any(0 < each < age_ns for each in horizons)
+        return 0 < command.deadline_ns <= start_ns or 0 < managed.definition.horizon_ns < age_ns
 
     def before_cancel(self, command: CommandRecord) -> None:
         """While kept rows are read back, mark the command, or it would be reported as definitely cancelled."""

@@ -146,7 +146,6 @@ class SourceFacts:
     exposures: Sequence[Exposure] = ()
     shortfall: Cause | None = None
     """What its tables lack for the comparison with the log, or for keeping rows and endings."""
-    keep_rows: bool = False
 
 
 class Rewrite(Struct, frozen=True):

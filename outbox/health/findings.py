@@ -319,8 +319,7 @@ def _of_source(name: str, source: SourceFacts, facts: Facts) -> Iterator[Finding
         remedy = _UNDEFINED_REMEDY if error.startswith(f"{NotFound.code}:") else _row_remedy(error)
         yield found(Severity.DEGRADED, "errors", f"row {row_id} was refused: {code_in(error)}", remedy)
     if cause := source.shortfall:
-        severity = Severity.DEGRADED if source.keep_rows else Severity.NOTICE
-        yield found(severity, "missing-migration", cause.message, cause.remedy)
+        yield found(Severity.DEGRADED, "missing-migration", cause.message, cause.remedy)
 
 
 def _row_remedy(error: str) -> str:
