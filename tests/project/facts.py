@@ -408,11 +408,6 @@ LIMITS = {
         ("machines.applying.applier:RESULT_BYTES_MAX", "Result of `apply`", "RESULT_LOST"),
         ("machines.applying.program:MACHINE_VERSION_MAX", "`machine_version`", "The start fails"),
         (
-            "machines.applying.program:KINDS_BYTES_MAX",
-            "Tags of all kinds of proposal",
-            "None is named in the handshake",
-        ),
-        (
             "machines.applying.features:FEATURES_MAX",
             "Kinds and fields of proposals",
             "New ones are not refused",
