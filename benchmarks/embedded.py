@@ -56,14 +56,17 @@ async def ask(process: asyncio.subprocess.Process, *words: object, timeout_s: fl
 async def measure_library(
     system: str, operations: list[str], callers: int, seconds: float, checkout: Path | None = None
 ) -> Rates:
-    """With ``checkout``, the nodes import fencepost from there."""
-    environment = checkout and os.environ | {"PYTHONPATH": str(checkout / "src")}
+    """With ``checkout``, the nodes run its own program, because the private names that they use differ."""
+    environment = checkout and os.environ | {"PYTHONPATH": str(checkout.resolve() / "src")}
     async with AsyncExitStack() as stack:
         folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="fencepost-bench-"))
         peers, nodes = free_peer_addresses(["n1", "n2", "n3"]), []
         for name in peers:
             command = (sys.executable, "-m", "benchmarks.embedded_node", system, name, json.dumps(peers), folder)
-            nodes.append(await asyncio.create_subprocess_exec(*command, stdin=PIPE, stdout=PIPE, env=environment))
+            node = await asyncio.create_subprocess_exec(
+                *command, stdin=PIPE, stdout=PIPE, env=environment, cwd=checkout
+            )
+            nodes.append(node)
             stack.push_async_callback(nodes[-1].wait)
             stack.callback(nodes[-1].kill)
 
