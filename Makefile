@@ -1,4 +1,4 @@
-# Needs Python 3.11 or newer with pip, and make. Everything else is installed into .venv.
+# Needs Python 3.15 or newer with pip, and make. Everything else is installed into .venv.
 #
 #   make demo      the first five minutes: three processes, a frozen leader, a refused late write
 #   make test      the quick tests of every folder, and the demo
@@ -158,12 +158,10 @@ coverage: $(VENV)/dev.stamp
 clean:
 	rm -rf $(VENV) build dist .coverage .pytest_cache .ruff_cache .mypy_cache .import_linter_cache src/*.egg-info
 
-# The newest pip installs twice as fast as the one that comes with Python 3.11, which is also slow to set up.
 $(PY):
-	@$(PYTHON) -c 'import sys; sys.version_info >= (3, 11) or sys.exit("fencepost needs Python 3.11 or newer; $(PYTHON) is %d.%d. Choose one: make PYTHON=python3.11 demo" % sys.version_info[:2])'
+	@$(PYTHON) -c 'import sys; sys.version_info >= (3, 15) or sys.exit("fencepost needs Python 3.15 or newer; $(PYTHON) is %d.%d. Choose one: make PYTHON=python3.15 demo" % sys.version_info[:2])'
 	@echo 'setting up $(VENV)'
-	@$(PYTHON) -m venv --without-pip $(VENV)
-	@$(PYTHON) -m pip --python $(PY) --quiet install --no-compile pip 2>/dev/null || $(PYTHON) -m venv $(VENV)
+	@$(PYTHON) -m venv $(VENV)
 
 # `fencepost --version` reads the installed metadata, so a new version needs a new installation.
 METADATA := pyproject.toml src/fencepost/__init__.py
@@ -176,10 +174,10 @@ $(VENV)/runtime.stamp: $(METADATA) | $(PY)
 
 $(VENV)/test.stamp: $(METADATA) | $(PY)
 	@echo 'adding the test tools to $(VENV)'
-	@$(PY) -m compileall -q src/fencepost/*/ & $(PIP) install --no-compile --editable '.[test]' && wait
+	@$(PY) -m compileall -q src/fencepost/*/ & $(PIP) install --no-compile --editable . --group test && wait
 	@touch $@ $(VENV)/runtime.stamp
 
 $(VENV)/dev.stamp: $(METADATA) | $(PY)
 	@echo 'adding all development tools to $(VENV)'
-	@$(PIP) install --no-compile --editable '.[dev]'
+	@$(PIP) install --no-compile --editable . --group dev
 	@touch $@ $(VENV)/test.stamp $(VENV)/runtime.stamp
