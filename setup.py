@@ -5,8 +5,6 @@ would not mind: it would find no packages behind them and build a wheel with not
 link whose folder was not copied, as in a container's build context.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from setuptools import setup

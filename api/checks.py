@@ -1,7 +1,5 @@
 """The admin method that says what submitting some commands would do."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 from msgspec import Struct

@@ -1,7 +1,5 @@
 """Admin methods that change the leader, raise the feature level, and list recent events."""
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 from ..base.principal import READ

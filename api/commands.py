@@ -1,7 +1,5 @@
 """Admin methods that read commands, and that let an operator cancel, retry, redrive, discard or resolve them."""
 
-from __future__ import annotations
-
 from typing import Any, Literal, NotRequired, TypedDict
 
 from msgspec import UNSET, Struct, UnsetType, field

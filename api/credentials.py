@@ -1,7 +1,5 @@
 """Tokens and certificates."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec import Struct

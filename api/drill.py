@@ -1,7 +1,5 @@
 """The admin method that lets a drill use its resources and sources."""
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 from ..base.principal import Principal

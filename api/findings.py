@@ -1,7 +1,5 @@
 """The findings in the statuses of nodes, whatever their versions."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Sequence
 
 from msgspec.structs import replace

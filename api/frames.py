@@ -1,7 +1,5 @@
 """Queues the frames of submissions and proposals that arrive, and the answers that leave."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from operator import itemgetter

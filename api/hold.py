@@ -1,7 +1,5 @@
 """The admin methods that release a held cluster, or show what a release would start."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from msgspec import Meta, Struct

@@ -5,8 +5,6 @@ the same lease, so repeating is harmless. The log holds only a hash of the secre
 release those leases.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Annotated
 
@@ -15,7 +13,7 @@ from msgspec import Meta, Struct
 from ..base.principal import SCOPE
 from ..leases.state.protocol import BATCH_MAX, CHECKPOINT_BYTES_MAX, Number, Report, TtlMs, lease_key, session_hash
 from ..leases.state.state import Lease
-from .method import Empty, R, Request, method
+from .method import Empty, Request, method
 
 
 class Reports(Struct):
@@ -26,7 +24,7 @@ class News(Struct):
     leases: list[int]
 
 
-class SessionRequest(Request[R]):
+class SessionRequest[R](Request[R]):
     session: Annotated[bytes, Meta(min_length=16, max_length=64)]
 
     def numbers(self) -> Iterable[int]:

@@ -1,17 +1,13 @@
 """The connection through which code in the node's own process sends requests to the node."""
 
-from __future__ import annotations
-
 import asyncio
-from typing import Any, TypeVar
+from typing import Any
 
 from ..base.errors import FencepostError
 from ..outbox.requests import Answer, ProposeRequest, RequestHandler, SubmitRequest
 from ..raft.core.entry import new_tuple
 from .method import Request, to_wire
 from .service import NodeService
-
-R = TypeVar("R")
 
 
 class LocalConnection:
@@ -51,7 +47,7 @@ class LocalConnection:
             self._handler.call(self, request_id, request.method.name, to_wire(request))
         return future
 
-    async def ask(self, request: Request[R]) -> R:
+    async def ask[R](self, request: Request[R]) -> R:
         return request.parse_reply(await self.call(request))
 
     def _flush_soon(self) -> None:

@@ -1,7 +1,5 @@
 """The log, and backups of the state."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from msgspec import Meta, Struct

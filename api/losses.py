@@ -1,7 +1,5 @@
 """Admin methods that list, repair and accept what was lost when the log or a database went back in time."""
 
-from __future__ import annotations
-
 from typing import Any, Literal
 
 from msgspec import UNSET, Struct, UnsetType

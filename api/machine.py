@@ -1,7 +1,5 @@
 """Admin methods about the state machine of an embedding application."""
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 from ..base.principal import OPERATE, READ

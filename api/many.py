@@ -1,7 +1,5 @@
 """Admin methods with which an operator acts on many commands in one request. They need feature level 8."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Annotated, Any
 

@@ -1,7 +1,5 @@
 """Membership."""
 
-from __future__ import annotations
-
 from msgspec import UNSET, Struct, UnsetType
 
 from ..base.principal import READ

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from functools import cache
-from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Generic, NamedTuple, Self, TypeVar, get_args
+from typing import TYPE_CHECKING, Annotated, Any, ClassVar, NamedTuple, Self, get_args
 
 import msgspec
 from msgspec import UNSET, Meta, Struct, UnsetType
@@ -22,9 +22,6 @@ from ..raft.reports import Consistency, Read
 if TYPE_CHECKING:
     from ..leases.state.state import Lease
 
-R = TypeVar("R")
-_Class = TypeVar("_Class", bound="type[Request[Any]]")
-_Handler = TypeVar("_Handler", bound=Callable[..., Any])
 
 TIMEOUT_S = 30.0
 TIMEOUT_MAX_S = 3600.0
@@ -68,7 +65,7 @@ class Method(NamedTuple):
     """Whether a leader that applies nothing serves the method, as long as it has missed no change of credentials."""
 
 
-class Request(Struct, Generic[R], omit_defaults=True):
+class Request[R](Struct, omit_defaults=True):
     """The parameters of a method that replies with ``R``."""
 
     method: ClassVar[Method]
@@ -123,13 +120,13 @@ def _text_fields(request: type[Struct]) -> list[str]:
     return [each.encode_name for each in msgspec.structs.fields(request) if each.type in texts]
 
 
-class Query(Request[R], kw_only=True):
+class Query[R](Request[R], kw_only=True):
     """A read of one node's state. The router waits for ``consistency``, and the handler returns the reply."""
 
     consistency: Consistency | None = None
 
 
-class Timed(Request[R], kw_only=True):
+class Timed[R](Request[R], kw_only=True):
     """A request for which the node waits at most ``timeout_s``. A value of 0 selects the default timeout."""
 
     timeout_s: Annotated[float, Meta(ge=0, le=TIMEOUT_MAX_S)] = 0
@@ -147,7 +144,9 @@ class Empty(Struct):
     pass
 
 
-def method(name: str, right: str, consistency: Consistency | None = None, **flags: bool) -> Callable[[_Class], _Class]:
+def method[Class: type[Request[Any]]](
+    name: str, right: str, consistency: Consistency | None = None, **flags: bool
+) -> Callable[[Class], Class]:
     """Define a method. The arguments are the fields of :class:`Method`."""
 
     def define(request: Any) -> Any:
@@ -160,9 +159,9 @@ def method(name: str, right: str, consistency: Consistency | None = None, **flag
     return define
 
 
-def change(
+def change[Class: type[Request[Any]]](
     name: str, *, idempotent: bool, while_halted: bool = False, while_held: bool = True
-) -> Callable[[_Class], _Class]:
+) -> Callable[[Class], Class]:
     """Define a method with which an operator changes something."""
     return method(
         name,
@@ -175,7 +174,7 @@ def change(
     )
 
 
-def serves(request: type[Request[Any]]) -> Callable[[_Handler], _Handler]:
+def serves[Handler: Callable[..., Any]](request: type[Request[Any]]) -> Callable[[Handler], Handler]:
     """Mark a handler for the router: ``(query) -> reply`` for a :class:`Query`, otherwise ``(request, Reply)``."""
 
     def mark(handler: Any) -> Any:

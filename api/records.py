@@ -1,7 +1,5 @@
 """The records and cursors of a cluster whose state machine is a `Log`."""
 
-from __future__ import annotations
-
 from enum import IntEnum
 from typing import Annotated, Any
 

@@ -1,7 +1,5 @@
 """Changing a node's configuration while it runs."""
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 from .method import Request, change

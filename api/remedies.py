@@ -4,8 +4,6 @@ In a log line or an error, ``fencepost status`` is good advice, and any error's 
 ``status``, ``check health`` and the status page, which show the same findings, that advice would lead in a circle.
 """
 
-from __future__ import annotations
-
 import re
 
 from msgspec.structs import replace

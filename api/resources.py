@@ -1,7 +1,5 @@
 """Resources and their fences."""
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 from ..base.principal import READ, SUBMIT, Principal

@@ -1,7 +1,5 @@
 """Routes admin calls to their handlers."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Iterable
 from functools import cache, partial

@@ -1,7 +1,5 @@
 """Scopes, as operators and observers see them."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from msgspec import UNSET, Meta, Struct, UnsetType

@@ -1,7 +1,5 @@
 """Hands each request of a client to the part of the node that serves its kind (``RequestHandler``)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Protocol

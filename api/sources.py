@@ -1,7 +1,5 @@
 """The admin method that finds rows which the leader has not yet taken from a source's table."""
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 from ..base.principal import READ

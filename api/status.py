@@ -1,7 +1,5 @@
 """A node's status. A field has a default if some versions do not send it."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -1,8 +1,7 @@
 """Reads an effect's types from its function, and finds the types that cannot work."""
 
-from __future__ import annotations
-
 import inspect
+from annotationlib import Format, get_annotations
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from types import SimpleNamespace
@@ -12,6 +11,7 @@ from msgspec.inspect import CustomType, DataclassType, Field, StructType, Type, 
 
 from ..base.errors import ConfigurationError
 from ..base.foreign import is_model, model_problem
+from ..base.signatures import signature_of
 from ..base.values import ExactNumber
 
 _JSON_TYPES = (dict, list, str, int, float, bool, bytes, ExactNumber, type(None))
@@ -19,7 +19,7 @@ _JSON_TYPES = (dict, list, str, int, float, bool, bytes, ExactNumber, type(None)
 
 def payload_type_of(function: Callable[..., Any], effect: str, scope: Mapping[str, Any]) -> Any:
     """The annotation of the function's second parameter, or ``Any``."""
-    parameters = list(inspect.signature(function).parameters.values())
+    parameters = list(signature_of(function).parameters.values())
     if len(parameters) < 2 or parameters[1].kind > inspect.Parameter.POSITIONAL_OR_KEYWORD:
         raise ConfigurationError(
             f"effect {effect!r}: {function!r} has no second parameter to take the payload's type from",
@@ -30,7 +30,8 @@ def payload_type_of(function: Callable[..., Any], effect: str, scope: Mapping[st
 
 def result_type_of(function: Callable[..., Any], effect: str, scope: Mapping[str, Any]) -> Any:
     """The return annotation of ``function``, or ``Any``."""
-    return _resolved(function, "return", inspect.get_annotations(function).get("return", Any), effect, scope)
+    annotation = get_annotations(function, format=Format.FORWARDREF).get("return", Any)
+    return _resolved(function, "return", annotation, effect, scope)
 
 
 def _resolved(function: Callable[..., Any], what: str, annotation: Any, effect: str, scope: Mapping[str, Any]) -> Any:

@@ -1,7 +1,5 @@
 """Resources and retry policies defined in Python rather than in a configuration file."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Mapping
 from contextlib import suppress

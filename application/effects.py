@@ -6,7 +6,7 @@ import inspect
 from collections.abc import Awaitable, Callable, Mapping
 from datetime import datetime, timedelta
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, Generic, Never, Protocol, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Never, Protocol, overload
 from uuid import UUID
 
 import msgspec
@@ -32,16 +32,12 @@ from .type_shapes import shapes_of
 if TYPE_CHECKING:
     from .outbox import Outbox
 
-P = TypeVar("P")
-R = TypeVar("R")
-Request = TypeVar("Request")
-Result = TypeVar("Result")
 
-Function = Callable[[EffectContext, P], R] | Callable[[EffectContext, P, Any], R]
+type Function[P, R] = Callable[[EffectContext, P], R] | Callable[[EffectContext, P, Any], R]
 """A handler. The third argument is the transaction, if its resource provides one."""
 
 
-class Effect(Generic[P, R]):
+class Effect[P, R]:
     """An effect to enqueue, or to pass to ``Outbox.submit``. Created by ``Outbox.effect`` or ``Outbox.declare``."""
 
     def __init__(
@@ -227,27 +223,29 @@ class Effect(Generic[P, R]):
         return described if self._query is None else {**described, "query": True}
 
 
-class Definer(Protocol[P]):
+class Definer[P](Protocol):
     """The decorator returned by ``Outbox.effect`` if it is given the payload's type."""
 
     @overload
-    def __call__(self, function: Function[P, Awaitable[R]], /) -> Effect[P, R]: ...
+    def __call__[R](self, function: Function[P, Awaitable[R]], /) -> Effect[P, R]: ...
 
     @overload
-    def __call__(self, function: Function[P, R], /) -> Effect[P, R]: ...
+    def __call__[R](self, function: Function[P, R], /) -> Effect[P, R]: ...
 
 
-class InferringDefiner(Protocol[Request, Result]):
+class InferringDefiner[Request, Result](Protocol):
     """The decorator returned by ``Outbox.effect`` otherwise. Its parameters are those of the follow-up's ``Ending``.
 
     Only ``Any`` matches ``Never``, so the first two overloads apply if no follow-up constrains the function.
     """
 
     @overload
-    def __call__(self: InferringDefiner[Never, Never], function: Function[P, Awaitable[R]], /) -> Effect[P, R]: ...
+    def __call__[P, R](
+        self: InferringDefiner[Never, Never], function: Function[P, Awaitable[R]], /
+    ) -> Effect[P, R]: ...
 
     @overload
-    def __call__(self: InferringDefiner[Never, Never], function: Function[P, R], /) -> Effect[P, R]: ...
+    def __call__[P, R](self: InferringDefiner[Never, Never], function: Function[P, R], /) -> Effect[P, R]: ...
 
     @overload
     def __call__(self, function: Function[Request, Awaitable[Result] | Result], /) -> Effect[Request, Result]: ...

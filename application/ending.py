@@ -3,17 +3,13 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Generic, Never, overload
+from typing import TYPE_CHECKING, Any, Never, overload
 
 from ..outbox.state.command_state import CommandState
 
 if TYPE_CHECKING:
-    from typing_extensions import TypeVar
 
-    Request = TypeVar("Request", default=Any)
-    Result = TypeVar("Result", default=Any)
-
-    class _OrNone(Generic[Result]):
+    class _OrNone[Result = Any]:
         """Tells a type checker that a field is ``Result | None``, but plain ``Any`` if no result type is named."""
 
         @overload
@@ -23,14 +19,9 @@ if TYPE_CHECKING:
         def __get__(self, instance: object, owner: object) -> Any: ...
         def __set__(self, instance: object, value: Result | None) -> None: ...
 
-else:
-    from typing import TypeVar  # Before Python 3.13, it takes no default.
-
-    Request, Result = TypeVar("Request"), TypeVar("Result")
-
 
 @dataclass(frozen=True, kw_only=True)
-class Ending(Generic[Request, Result]):
+class Ending[Request = Any, Result = Any]:
     """The payload of a follow-up: how a command ended. ``request`` is that command's payload.
 
     ``Ending[Order, str]`` converts ``request`` and ``result`` to these types; a bare ``Ending`` has JSON values.

@@ -1,9 +1,7 @@
 """The handle of a submitted command."""
 
-from __future__ import annotations
-
 import asyncio
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from ..base.durations import optional_seconds
 from ..base.errors import CommandFailed, OperationIdReused, OutcomeUnknown, ResultLost
@@ -16,10 +14,8 @@ from ..server.calls.submitting import Submissions
 from ..server.values import Committed
 from .effects import Effect
 
-R = TypeVar("R")
 
-
-class Handle(Generic[R]):
+class Handle[R]:
     """The handle of one submitted command. Dropping the handle does not cancel the command."""
 
     def __init__(

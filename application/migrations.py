@@ -6,8 +6,6 @@ The statements for PostgreSQL have no percent sign. SQLAlchemy doubles it for so
 statement, and then no driver takes the second one out.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import cache, partial

@@ -1,13 +1,11 @@
 """The embedded outbox: define typed effects and submit commands for them."""
 
-from __future__ import annotations
-
 import copy
 import sys
 from collections.abc import Callable, Mapping
 from datetime import datetime, timedelta
 from functools import partial
-from typing import Any, TypeVar, overload
+from typing import Any, overload
 from uuid import UUID
 
 from ..api.commands import CommandDecision
@@ -39,9 +37,6 @@ from .handle import Handle
 from .resources import OutboxResources
 from .to_machine import ToMachine
 
-P = TypeVar("P")
-R = TypeVar("R")
-
 _INFERRED: Any = ...
 
 
@@ -63,7 +58,7 @@ class Outbox(OutboxResources):
     # -- effects ------------------------------------------------------------------------------------
 
     @overload
-    def effect(
+    def effect[P](
         self,
         name: str | None = ...,
         *,
@@ -78,7 +73,7 @@ class Outbox(OutboxResources):
     ) -> Definer[P]: ...
 
     @overload
-    def effect(
+    def effect[P, R](
         self,
         name: str | None = ...,
         *,
@@ -161,7 +156,7 @@ class Outbox(OutboxResources):
         return define
 
     @overload
-    def declare(
+    def declare[P](
         self,
         name: str,
         *,
@@ -173,7 +168,7 @@ class Outbox(OutboxResources):
     ) -> Effect[P, Any]: ...
 
     @overload
-    def declare(
+    def declare[P, R](
         self,
         name: str,
         *,
@@ -185,7 +180,7 @@ class Outbox(OutboxResources):
         on_end_in_lane: bool = ...,
     ) -> Effect[P, R]: ...
 
-    def declare(
+    def declare[P](
         self,
         name: str,
         *,
@@ -207,7 +202,7 @@ class Outbox(OutboxResources):
         self._add(effect)
         return effect
 
-    def timer(self, command: type[P], *, name: str | None = None) -> Effect[P, None]:
+    def timer[P](self, command: type[P], *, name: str | None = None) -> Effect[P, None]:
         """An effect without a handler, whose payload is a proposal for the state machine, of the type ``command``.
 
         Enqueue it with ``not_before``, and the machine applies the payload exactly once, from that time on. A timer
@@ -238,7 +233,7 @@ class Outbox(OutboxResources):
     # -- submitting ---------------------------------------------------------------------------------
 
     @on_owner_loop
-    async def submit(
+    async def submit[P, R](
         self,
         effect: Effect[P, R],
         payload: P,

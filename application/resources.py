@@ -1,7 +1,5 @@
 """The resources and sources of an outbox: how a program adds them, and how a node or a worker obtains them."""
 
-from __future__ import annotations
-
 import inspect
 import sys
 import threading
@@ -11,7 +9,7 @@ from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from ..base.errors import ConfigurationError
 from ..base.forks import PerProcess
@@ -46,9 +44,6 @@ from .definitions import (
 )
 from .effects import Effect
 from .runtimes import DEFAULT_LOOP, HandlerLoop, runtime_on
-
-C = TypeVar("C", bound=ClaimHook)
-A = TypeVar("A", bound=AroundHook)
 
 _HANDLERS_FAIL = "the calls of database handlers would fail"
 _LIMITS = Limits()
@@ -276,7 +271,7 @@ class OutboxResources:
 
     # -- hooks --------------------------------------------------------------------------------------
 
-    def claim(self, *, resource: str) -> Callable[[C], C]:
+    def claim[C: ClaimHook](self, *, resource: str) -> Callable[[C], C]:
         """Register the decorated ``claim(context: ClaimContext)``, which may be async, for a ``fenced`` resource.
 
         A new leader calls it before executing any effect. It must send the token to the external system, and raise
@@ -301,7 +296,7 @@ class OutboxResources:
 
         return define
 
-    def around(self, hook: A) -> A:
+    def around[A: AroundHook](self, hook: A) -> A:
         """Register ``hook(context)``, which surrounds each call of a handler, query or claim hook, on its thread.
 
         It returns a context manager, or is a generator that yields once. Its exceptions count as the handler's. The

@@ -1,7 +1,5 @@
 """Selects the event loop that runs async handlers."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Literal, cast

@@ -3,8 +3,6 @@
 The result depends only on the module and the arguments, never on the environment, so that CI can compare it.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """An ``on_end`` that makes a proposal for the state machine from each ending."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable
 from functools import cache
@@ -9,6 +7,7 @@ from types import NoneType
 from typing import Any, get_args, get_type_hints
 
 from ..base.errors import CommandInvalid, ConfigurationError
+from ..base.signatures import signature_of
 from ..base.values import typed_decoder
 from .ending import Ending
 
@@ -18,8 +17,8 @@ ToMachine = Callable[[Ending[Any, Any]], object]
 def from_payload(name: str, make: ToMachine, payload: Any, result: Any) -> Callable[[bytes], object]:
     """A function from a follow-up's payload to the machine's command. The ending has the types of the effect."""
     try:
-        [parameter] = inspect.signature(make).bind(None).arguments
-    except (TypeError, ValueError):
+        [parameter] = signature_of(make).bind(None).arguments
+    except TypeError, ValueError:
         parameter = ""
     if not parameter or inspect.iscoroutinefunction(make):
         raise ConfigurationError(

@@ -1,7 +1,5 @@
 """Describes a payload's type as shapes, from what msgspec and Pydantic know about it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Optional durations in the embedding API."""
 
-from __future__ import annotations
-
 from .times import Duration, seconds
 
 

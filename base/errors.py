@@ -12,8 +12,6 @@ Every error says whether the operation may have happened (docs/lifecycle.md), wh
 are stable; ``fencepost explain CODE`` describes each.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from enum import StrEnum
 from typing import Any, ClassVar

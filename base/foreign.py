@@ -1,12 +1,10 @@
 """Objects of libraries that the application may use. They are recognised by name, so none has to be installed."""
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Callable
 from functools import lru_cache
-from typing import Any, get_args
+from typing import Any, TypeAliasType, get_args, get_origin
 
 
 def is_instance(value: object, module: str, *names: str) -> bool:
@@ -35,11 +33,14 @@ def dump_model(model: Any, fallback: Callable[[Any], Any]) -> Any:
     return _repaired(model, model.model_dump(mode="json", by_alias=True, round_trip=True, fallback=fallback))
 
 
-def model_problem(type_: Any, seen: set[type]) -> str:
+def model_problem(type_: Any, seen: set[object]) -> str:
     """Why a model, or an annotation inside one, cannot be read back from :func:`dump_model`. Empty if it can."""
     if hasattr(type_, "get_secret_value"):
         return _SECRET
     inner = list(get_args(type_))
+    if isinstance(alias := get_origin(type_) or type_, TypeAliasType) and alias not in seen:
+        seen.add(alias)
+        inner.append(alias.__value__)
     if is_model(type_) and type_ not in seen:
         seen.add(type_)
         if type_.model_config.get("table"):

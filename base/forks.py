@@ -5,8 +5,6 @@ The child then has copies of all descriptors, signal handlers and objects, but n
 a thing declares it here, and the hooks at the end of this file put the child right before it runs.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal
@@ -15,9 +13,7 @@ import threading
 import weakref
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Generic, Protocol, TypeVar
-
-T = TypeVar("T")
+from typing import Protocol
 
 
 class HasDescriptor(Protocol):
@@ -62,7 +58,7 @@ def handle_signal(number: signal.Signals, callback: Callable[[], object], *, at_
     signal.pthread_sigmask(signal.SIG_UNBLOCK, [number])
 
 
-class PerProcess(Generic[T]):
+class PerProcess[T]:
     """A value of which each process makes its own on first use, such as a thread with its connections.
 
     Two threads may call ``make`` at once, and then one result is dropped. A lock would prevent that, but a fork could

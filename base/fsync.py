@@ -1,7 +1,5 @@
 """Flushing a file to stable storage. On macOS `fsync` stops at the drive's cache, and `fdatasync` does not exist."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

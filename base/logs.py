@@ -7,8 +7,6 @@ it prints to stdout, with local variables.
 To log an error, pass the exception itself as a field or as ``exc_info``, and not its text. It is then redacted here.
 """
 
-from __future__ import annotations
-
 import logging
 import sys
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """An event loop on a background thread. It also works if gevent has replaced threads by greenlets."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import selectors
@@ -11,9 +9,7 @@ from collections.abc import Callable, Coroutine, Iterator
 from concurrent.futures import Future
 from contextlib import contextmanager, nullcontext, suppress
 from importlib import import_module
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 
 class LoopStopped(RuntimeError):
@@ -60,7 +56,7 @@ class LoopThread:
                 self._running = loop, thread
             return self._running[0]
 
-    def submit(self, work: Coroutine[Any, Any, T]) -> Future[T]:
+    def submit[T](self, work: Coroutine[Any, Any, T]) -> Future[T]:
         """Run ``work`` on the loop, in the caller's context. Raises what :meth:`start` raises."""
         with self._lock:
             try:

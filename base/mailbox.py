@@ -1,7 +1,5 @@
 """Passes callbacks from other threads to an event loop, which is woken once for all that arrive together."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 from collections import deque

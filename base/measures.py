@@ -3,8 +3,6 @@
 They need no lock, because each object is written by one thread only.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Sequence
 

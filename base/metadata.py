@@ -1,7 +1,5 @@
 """A command's metadata: a small map of strings that is ignored when commands are compared (docs/metadata.md)."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from types import MappingProxyType

@@ -1,7 +1,5 @@
 """The rule for ids, lanes and other names that users choose."""
 
-from __future__ import annotations
-
 from .errors import CommandInvalid
 from .values import UNPRINTABLE
 

@@ -1,7 +1,5 @@
 """Generates an operation id if the submitter of a command gives none."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable

@@ -1,20 +1,15 @@
 """Calls into a node from other event loops, such as the one its handlers run on."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import os
 from collections.abc import AsyncGenerator, Callable, Coroutine
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from .errors import ConfigurationError
 
-T = TypeVar("T")
-F = TypeVar("F", bound=Callable[..., Any])
 
-
-async def on_loop(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, T]) -> T:
+async def on_loop[T](loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, T]) -> T:
     """Execute ``work`` on ``loop`` and await it from the current loop. Cancelling the caller cancels ``work``."""
     # A stopped loop would never run the work. Run the work on the current loop instead, so that it can raise the error
     # that says that the node is closed.
@@ -34,7 +29,7 @@ class OwnerLoop:
         """Whether a call must go through :meth:`run`. Frequent calls ask this, to save the decorator's time."""
         return self._pid != os.getpid() or (self._loop is not asyncio.get_running_loop() and self._loop.is_running())
 
-    def run(self, work: Coroutine[Any, Any, T]) -> Coroutine[Any, Any, T]:
+    def run[T](self, work: Coroutine[Any, Any, T]) -> Coroutine[Any, Any, T]:
         if self._pid != os.getpid():
             work.close()
             raise ConfigurationError(
@@ -44,7 +39,7 @@ class OwnerLoop:
         return work if self._loop is asyncio.get_running_loop() else on_loop(self._loop, work)
 
 
-def on_owner_loop(method: F) -> F:
+def on_owner_loop[F: Callable[..., Any]](method: F) -> F:
     """Execute an async method on the loop ``self._owner_loop``, or on the current loop if that is None."""
 
     @functools.wraps(method)
@@ -55,15 +50,15 @@ def on_owner_loop(method: F) -> F:
     return cast(F, call)
 
 
-def iterates_on_owner_loop(method: F) -> F:
+def iterates_on_owner_loop[F: Callable[..., Any]](method: F) -> F:
     """:func:`on_owner_loop` for each step of an async generator."""
 
     @on_owner_loop
-    async def step(self: Any, source: AsyncGenerator[Any, None]) -> Any:
+    async def step(self: Any, source: AsyncGenerator[Any]) -> Any:
         return await anext(source, None)
 
     @functools.wraps(method)
-    async def iterate(self: Any, /, *args: Any, **kwargs: Any) -> AsyncGenerator[Any, None]:
+    async def iterate(self: Any, /, *args: Any, **kwargs: Any) -> AsyncGenerator[Any]:
         source = method(self, *args, **kwargs)
         while (item := await step(self, source)) is not None:
             try:

@@ -1,7 +1,5 @@
 """A caller's identity, and what its roles allow."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Iterable

@@ -4,8 +4,6 @@ The mode is given at creation, because whoever opens a file before a later ``chm
 exists keeps its mode, which is how a user lets others in.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Stops a program at its start if a library has lost a private part that we need (docs/decisions/private-parts.md)."""
 
-from __future__ import annotations
-
 import inspect
 import sys
 from importlib import import_module

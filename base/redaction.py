@@ -4,8 +4,6 @@ The text of a target's or an application's error can quote a payload, a result o
 the right ``read``. Everybody else gets its class or code, and the place where it was raised.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import re

@@ -1,21 +1,16 @@
 """The building blocks of replies to admin calls. Each part of a node declares what it reports with them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import Annotated, TypeVar
+from typing import Annotated
 
 from msgspec import Meta, Struct
 
 from .token import FencingToken
 
-_R = TypeVar("_R")
-
-
 Int64 = Annotated[int, Meta(extra_json_schema={"format": "int64"})]
 
 
-Reply = Callable[[_R | None, BaseException | None], None]
+type Reply[R] = Callable[[R | None, BaseException | None], None]
 """The callback through which a handler sends its reply or error. It is called on the node's loop, now or later."""
 
 

@@ -4,8 +4,6 @@ A setting is defined once, by a dataclass field made with :func:`setting`. The f
 file, its type, its default and its help text. The environment variable and the ``--set`` flag are derived from the key.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import re
 import tomllib
@@ -13,12 +11,10 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from decimal import Decimal
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from .times import FOREVER_NS
 from .values import decode_text
-
-T = TypeVar("T")
 
 _DURATION_UNITS = {
     "ns": 1,
@@ -330,7 +326,7 @@ class Document:
                 what = "unknown section" if not path and isinstance(table[key], dict) else "unknown key"
                 self.problem([*path, key], what + did_you_mean(key, known))
 
-    def section(
+    def section[T](
         self,
         section: type[T],
         table: Mapping[str, Any],

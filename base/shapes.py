@@ -3,8 +3,6 @@
 A type is described as plain data, so that a worker can tell the leader, and the leader a bulk run.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Mapping, Sequence
 from functools import lru_cache
@@ -105,7 +103,7 @@ def _shown(path: tuple[str | int, ...]) -> str:
 def _columns(text: str) -> frozenset[str]:
     try:
         return frozenset(map(_folded, json.loads(text)))
-    except (ValueError, TypeError, RecursionError):
+    except ValueError, TypeError, RecursionError:
         return frozenset()
 
 

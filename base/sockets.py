@@ -1,7 +1,5 @@
 """Hands a connected socket to the event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Iterator

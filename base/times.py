@@ -1,7 +1,5 @@
 """Times and durations as programs give them, converted to nanoseconds."""
 
-from __future__ import annotations
-
 import math
 from datetime import UTC, datetime, timedelta
 

@@ -1,7 +1,5 @@
 """The fencing token: which generation of leadership is acting (docs/guarantees.md)."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 FIRST_INCARNATION = 1

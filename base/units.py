@@ -1,6 +1,4 @@
 """Units of time. Times and durations are integers of nanoseconds."""
 
-from __future__ import annotations
-
 MILLISECOND = 1_000_000
 SECOND = 1_000_000_000

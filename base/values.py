@@ -4,8 +4,6 @@ A value is ``None``, a ``bool``, ``int``, ``float``, :class:`ExactNumber` or ``s
 float stands for the decimal number that ``repr`` prints. This module is pure, and any module may import it.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import re
@@ -78,7 +76,7 @@ def parse(data: bytes | str, *, unique_keys: bool = False) -> Any:
     if not unique_keys:
         try:
             value = _FAST_DECODER.decode(data)
-        except (ValueError, msgspec.DecodeError, RecursionError):
+        except ValueError, msgspec.DecodeError, RecursionError:
             pass  # Fall through to the slower parser below, which reports what is wrong and where.
         else:
             if len(data) > 2 * DEPTH_MAX and _may_be_too_deep(data):  # Most payloads are short, and need no call.
@@ -107,9 +105,9 @@ def check_limits(data: bytes) -> None:
         _FAST_DECODER.decode(data)
         if not _may_be_too_deep(data):
             return
-    except (msgspec.ValidationError, RecursionError):
+    except msgspec.ValidationError, RecursionError:
         pass
-    except (ValueError, msgspec.DecodeError):
+    except ValueError, msgspec.DecodeError:
         return
     if data.lstrip().startswith((b"{", b"[")):
         with suppress(NotJson):
@@ -136,7 +134,7 @@ def encode(value: Any) -> bytes:
     """Canonical JSON (sorted keys, no spaces) of anything that :func:`plain` accepts. Raises :class:`InvalidValue`."""
     try:
         data = _FAST_ENCODER.encode(value).encode()
-    except (TypeError, ValueError, RecursionError):
+    except TypeError, ValueError, RecursionError:
         return dumps(plain(value), sort_keys=True, separators=(",", ":")).encode()
     if _may_be_too_deep(data):
         _check(value)

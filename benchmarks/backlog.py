@@ -8,8 +8,6 @@ leader has taken a snapshot, so the mean rate includes one. Then each leader is 
 An election before that, or a command that is lost or repeated, fails the run. No figure does.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import tempfile

@@ -6,8 +6,6 @@ Each measurement runs the command line against three new nodes, and its time inc
 Afterwards the SQLite resource must have every line once, and each lane in the order of the file.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -11,8 +11,6 @@ with that complete resume file. After every run, the database must have each row
 each row in order.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import csv

@@ -6,8 +6,6 @@ Each round starts new nodes and pauses their resource, so that every command is 
 are those of the command line from its start to its exit. The cancellation lists its selection and prints each answer.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

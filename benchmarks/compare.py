@@ -10,8 +10,6 @@ etcd is driven in two shapes, one connection with N streams and N connections wi
 of the two counts. Nothing here fails by a figure: it prints what it measured.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -7,8 +7,6 @@ opens a connection, waits for the first answer, and closes it. On the client por
 HTTP port a GET of an unknown command with ``http.client``.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import tempfile

@@ -20,8 +20,6 @@ block1   handlers that block one of a worker's 16 threads, behind a load balance
 block2   the same on two workers; a last line gives its rate as a multiple of block1's
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import itertools

@@ -1,7 +1,5 @@
 """The workers and the load balancer of the service rows of ``benchmarks.effects``."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import os

@@ -11,8 +11,6 @@ timers are shortened, and the better of its batched and unbatched modes counts. 
 acknowledged write. Figures are medians over alternating rounds.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -4,8 +4,6 @@ Each line of stdin is a JSON list: ``["role"]``, ``["count"]``, or ``["write" or
 answered with the number of operations and the seconds that they took.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

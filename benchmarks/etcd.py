@@ -1,7 +1,5 @@
 """A three-node etcd as the peer, driven by h2load: both from Debian (etcd-server, nghttp2-client)."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil
@@ -137,7 +135,7 @@ def _find_leader(clients: list[str]) -> str:
             try:
                 with urllib.request.urlopen(request, timeout=2) as answer:
                     status = json.load(answer)
-            except (OSError, ValueError):
+            except OSError, ValueError:
                 continue
             if status.get("leader", "0") == status["header"]["member_id"]:
                 return client

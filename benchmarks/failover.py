@@ -7,8 +7,6 @@ the heartbeat. etcd drops puts that were forwarded to the failed leader, so a ne
 that succeeds counts. Those go only to the survivors, while fencepost's client has to notice the fault by itself.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import itertools

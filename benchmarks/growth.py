@@ -9,8 +9,6 @@ log. Memory is a follower's resident set; memory per command is its growth over 
 sizes count the ids of forgotten commands instead, in which every node looks up each new id.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import tempfile

@@ -7,8 +7,6 @@ Each submission is a new command and is answered once committed. The leader mean
 where they are counted afterwards.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import base64

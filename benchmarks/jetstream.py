@@ -1,7 +1,5 @@
 """A NATS JetStream stream with three replicas as the peer, driven by nats-py. The server is Debian's nats-server."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import subprocess

@@ -3,8 +3,6 @@
 python -m benchmarks.job_queues URL    runs a pgqueuer worker
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

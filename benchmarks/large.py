@@ -6,8 +6,6 @@ Three real nodes share one disk. A command counts when its outcome is committed,
 For the disk, three threads each append the same payloads to a file and sync after every one.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import os

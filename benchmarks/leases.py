@@ -12,8 +12,6 @@ rate      64 workers each acquire and release their own scope with client.lead()
 Fails if a lease is lost or a release wakes more than one contender, but not by a rate or a size.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

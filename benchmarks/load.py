@@ -9,8 +9,6 @@ submissions go to so many lanes in turn, without it to none. The operation ids o
 (the indexes of plain proposals) are appended to a file. The CPU time of ``--processes`` is reported per operation.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import itertools

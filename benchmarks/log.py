@@ -10,8 +10,6 @@ The log and etcd sync every write. JetStream does not by default, and from versi
 ``sync_interval: always``. Its messages have random ids, and are sent to the stream's leader.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -9,8 +9,6 @@ have none. Afterwards, the resource and each machine must hold every acknowledge
 round.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 from functools import partial

@@ -5,8 +5,6 @@
 opens the log that ``benchmarks.storage`` has written in DIRECTORY, in a process of its own.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import json

@@ -1,7 +1,5 @@
 """The applications of ``benchmarks.orders``. Each one yields a function that saves orders in one transaction."""
 
-from __future__ import annotations
-
 import asyncio
 import tempfile
 from collections.abc import AsyncIterator, Awaitable, Callable

@@ -14,8 +14,6 @@ that every order was paid once. The rate is that of a backlog which commits at o
 round. TMPDIR must be on a real disk.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import multiprocessing

@@ -13,8 +13,6 @@ load.
 At the end, each database must hold every acknowledged command exactly once, or the run fails. No figure fails it.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

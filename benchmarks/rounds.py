@@ -1,7 +1,5 @@
 """Alternating measurements on a quiet machine. Needs Linux, for the processor time of other programs."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import platform
@@ -11,10 +9,6 @@ import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
 from statistics import median
-from typing import TypeVar
-
-K = TypeVar("K")
-T = TypeVar("T")
 
 OTHERS_MAX = float(os.environ.get("BENCH_OTHERS_MAX", "0.1"))
 """The share of all cores that other programs and the hypervisor may take. 1 accepts every run."""
@@ -37,7 +31,7 @@ def spread(values: Sequence[float], form: str) -> str:
     return f"{median(values):{form}} ({min(values):{form}} to {max(values):{form}})" if values else "-"
 
 
-async def alternate(contenders: Mapping[K, Callable[[], Awaitable[T]]], rounds: int) -> dict[K, list[T]]:
+async def alternate[K, T](contenders: Mapping[K, Callable[[], Awaitable[T]]], rounds: int) -> dict[K, list[T]]:
     """One undisturbed result per contender and round. The order is reversed after each round."""
     results: dict[K, list[T]] = {name: [] for name in contenders}
     order = list(contenders)
@@ -48,7 +42,7 @@ async def alternate(contenders: Mapping[K, Callable[[], Awaitable[T]]], rounds: 
     return results
 
 
-async def undisturbed(measure: Callable[[], Awaitable[T]]) -> T:
+async def undisturbed[T](measure: Callable[[], Awaitable[T]]) -> T:
     """Wait for a quiet machine, and repeat ``measure`` until the machine stayed quiet throughout."""
     deadline = time.monotonic() + PATIENCE_S
     while time.monotonic() < deadline:

@@ -7,8 +7,6 @@ rows are inserted one at a time, each in a new lane. Every other one is first sc
 runs from the commit, or from the due time, until the command has succeeded.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import itertools

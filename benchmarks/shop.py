@@ -1,7 +1,5 @@
 """A shop on SQLAlchemy's ORM. An order loads its customer and three products, and writes eight rows."""
 
-from __future__ import annotations
-
 import sqlite3
 
 from sqlalchemy import ForeignKey

@@ -13,8 +13,6 @@ longest delay of an idle process during the same time.
 Memory is the resident set: the size of the state, and the peak above that. No figure fails the run.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

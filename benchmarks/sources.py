@@ -15,8 +15,6 @@ run checks that each job has exactly one row. Latency runs from sending COMMIT t
 Each system runs alone, on new tables: an idle listener would be woken by the other's notifications.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import itertools

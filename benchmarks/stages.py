@@ -6,8 +6,6 @@ Every stage is the real code, called in this one process with whole batches, as 
 microseconds of CPU time per command. They show which stages are expensive, not how fast a cluster is.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import logging
@@ -15,7 +13,6 @@ import tempfile
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
 
 from fencepost.base.operation_ids import new_operation_id
 from fencepost.base.token import FencingToken
@@ -40,7 +37,6 @@ from fencepost.transport.wire.codec import FrameType, decode_body, encode_answer
 HEADER_BYTES = 16
 PAYLOAD = b'{"account":"acct-0001","cents":12345,"memo":"' + b"x" * 160 + b'"}'
 TOKEN = FencingToken(1, 1)
-T = TypeVar("T")
 
 
 class Meter:
@@ -50,7 +46,7 @@ class Meter:
         self._commands = commands
         self._seconds: dict[str, float] = {}
 
-    def measure(self, stage: str, work: Callable[[], T]) -> T:
+    def measure[T](self, stage: str, work: Callable[[], T]) -> T:
         before = time.process_time()
         result = work()
         self.add(stage, time.process_time() - before)

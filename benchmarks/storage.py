@@ -17,8 +17,6 @@ The raw writes are a loop in one thread, which shows the limit of the device.
 memory held afterwards, both with a node's window of recent entries and with all entries in memory.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import logging

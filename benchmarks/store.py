@@ -20,8 +20,6 @@ With --once, the rate with ``apply_on="leader"`` is divided by that of the defau
 and orders through SQLAlchemy's ORM (benchmarks/shop.py), all with ids.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -15,8 +15,6 @@ Both cover all of these steps, and the scans of the rows that each start causes.
 seven times the largest size.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -1,7 +1,5 @@
 """One process of :mod:`benchmarks.store_size`. Each line of stdin is a JSON list, which is answered on stdout."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

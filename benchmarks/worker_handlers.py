@@ -3,8 +3,6 @@
 python -m benchmarks.worker_handlers URL PORT    runs the DBOS worker, which listens on PORT once it is ready
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from typing import Any

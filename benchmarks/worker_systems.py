@@ -1,7 +1,5 @@
 """Starts each system of ``benchmarks.workers``, with its worker and its client."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -21,8 +21,6 @@ Restate asks the internet for its newest version whenever it starts. So the benc
 namespace that has only loopback, with unshare and ip, and skips Restate if it cannot. TMPDIR must be on a real disk.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import itertools
@@ -118,7 +116,7 @@ def leave_the_network() -> None:
     check = "import socket; assert len(socket.if_nameindex()) == 1"
     try:
         subprocess.run([*isolated, "-c", check], check=True, capture_output=True)
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         return
     os.execvp(isolated[0], [*isolated, *sys.orig_argv[1:]])
 

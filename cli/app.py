@@ -18,7 +18,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Itera
 from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
 from functools import cache
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
+from typing import TYPE_CHECKING, Any, NoReturn
 
 import click
 
@@ -34,7 +34,6 @@ if TYPE_CHECKING:
     from ..api.method import Request
     from ..client.api import Client
 
-T = TypeVar("T")
 Subcommands = Mapping[str, tuple[str, str] | click.Command]
 """By name: a group, or the ``module:name`` of a subcommand in the package ``commands`` and its summary."""
 
@@ -113,7 +112,7 @@ class Session:
         """The monotonic time at which ``--timeout`` expires, counted from now."""
         return time.monotonic() + self.settings.timeout_s(default_s)
 
-    def run(self, use: Callable[[Client], Awaitable[T]], *, timeout_s: float = 10.0) -> T:
+    def run[T](self, use: Callable[[Client], Awaitable[T]], *, timeout_s: float = 10.0) -> T:
         """Run ``use`` with a client, from synchronous code."""
 
         async def with_client() -> T:
@@ -122,7 +121,7 @@ class Session:
 
         return run_async(with_client)
 
-    def ask(self, request: Request[T], *, leader: bool = True, timeout_s: float = 10.0) -> T:
+    def ask[T](self, request: Request[T], *, leader: bool = True, timeout_s: float = 10.0) -> T:
         """Send one request to the leader (or, without ``leader``, to any node), from synchronous code."""
         return self.run(lambda client: client.ask(request, leader=leader), timeout_s=timeout_s)
 
@@ -363,7 +362,7 @@ class RootGroup(FencepostGroup):
             usage = UsageProblem(f"{message}; nothing was sent", next_step=f"{context} --help")
             error_renderer(arguments).error(usage)
             return usage.exit_code
-        except (click.Abort, KeyboardInterrupt):
+        except click.Abort, KeyboardInterrupt:
             return 128 + signal.SIGINT
         except Signalled as ended:
             return 128 + ended.number
@@ -438,7 +437,7 @@ def _terminated_by_signal() -> Iterator[None]:
         yield
 
 
-def run_async(make: Callable[[], Coroutine[Any, Any, T]], *, on_uvloop: bool = False) -> T:
+def run_async[T](make: Callable[[], Coroutine[Any, Any, T]], *, on_uvloop: bool = False) -> T:
     """Run a coroutine. The first SIGINT or SIGTERM cancels the coroutine, which can then report its progress, and
     :class:`Signalled` is raised. A second signal exits immediately. ``on_uvloop`` is ignored without uvloop."""
     loop_factory: Callable[[], asyncio.AbstractEventLoop] | None = None
@@ -462,7 +461,7 @@ def schedule_exit(code: int) -> threading.Timer:
     return end
 
 
-async def _until_signal(make: Callable[[], Coroutine[Any, Any, T]]) -> T:
+async def _until_signal[T](make: Callable[[], Coroutine[Any, Any, T]]) -> T:
     loop = asyncio.get_running_loop()
     task = loop.create_task(make())
     received: list[int] = []

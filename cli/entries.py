@@ -1,7 +1,5 @@
 """Decodes log entries for display."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from enum import IntEnum

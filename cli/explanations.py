@@ -1,7 +1,5 @@
 """The catalogue behind ``fencepost explain``: the cause and remedy of each error code."""
 
-from __future__ import annotations
-
 import importlib
 import tomllib
 from importlib.resources import files

@@ -1,7 +1,5 @@
 """Reads payload files and standard input as text, with a size limit. Input may be gzipped, in any Unicode encoding."""
 
-from __future__ import annotations
-
 import codecs
 import fcntl
 import gzip
@@ -72,7 +70,7 @@ def open_source(source: str, stack: ExitStack) -> IO[bytes]:
             raise UsageProblem("standard input is closed; nothing was sent")
         try:
             return io.BufferedReader(_PolledInput(sys.stdin.fileno(), closefd=False))
-        except (OSError, ValueError):  # sys.stdin has been replaced by an object without a file descriptor.
+        except OSError, ValueError:  # sys.stdin has been replaced by an object without a file descriptor.
             return io.BufferedReader(sys.stdin.buffer)  # type: ignore[type-var]  # It only needs readinto.
     try:
         reader = io.BufferedReader(_PolledInput(source[1:]))
@@ -125,5 +123,5 @@ def stdin_has_input() -> bool:
         if stat.S_ISFIFO(os.fstat(descriptor).st_mode) and not select.select([descriptor], [], [], 0)[0]:
             return True
         return any(fcntl.ioctl(descriptor, termios.FIONREAD, bytes(4)))
-    except (OSError, ValueError, AttributeError):  # stdin is /dev/null, or is closed.
+    except OSError, ValueError, AttributeError:  # stdin is /dev/null, or is closed.
         return False

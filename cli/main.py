@@ -1,7 +1,5 @@
 """The console script. It prepares the process before it imports anything slow."""
 
-from __future__ import annotations
-
 import gc
 import signal
 import sys

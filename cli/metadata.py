@@ -1,7 +1,5 @@
 """The metadata that the command line gives to the commands it submits."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable
 

@@ -1,7 +1,5 @@
 """The state in a data directory or a saved snapshot, read without a node. Writes nothing, takes no lock."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple

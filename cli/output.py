@@ -5,8 +5,6 @@ is for people and may change. Notices, progress and errors go to stderr, as JSON
 result is JSON, so that both streams can be read by a program.
 """
 
-from __future__ import annotations
-
 import io
 import json
 import os

@@ -1,7 +1,5 @@
 """What an operator must know before a cluster continues from an old state, after a restore or forced recovery."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 from typing import NamedTuple

@@ -3,8 +3,6 @@
 Each subcommand's summary stands here, so that listing the subcommands imports none of them.
 """
 
-from __future__ import annotations
-
 import click
 
 from .app import FencepostGroup, RootGroup

@@ -1,7 +1,5 @@
 """Recognises a submitted command that is scheduled for after ``--timeout``, so that waiting for it would be in vain."""
 
-from __future__ import annotations
-
 import time
 
 from ..base.errors import FencepostError

@@ -1,7 +1,5 @@
 """Warns of an id or a lane with a space at either end, which nobody sees and which makes it another name."""
 
-from __future__ import annotations
-
 
 def outer_space_warning(what: str, name: str) -> str:
     """Empty if ``name`` is fine. Any Unicode space counts. ``what`` is "id" or "lane"."""

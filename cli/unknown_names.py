@@ -99,6 +99,6 @@ def _interactive() -> bool:
     """Whether a prompt is possible. A background job would be stopped if it read from the terminal."""
     try:
         return sys.stderr.isatty() and os.tcgetpgrp(sys.stdin.fileno()) == os.getpgrp()
-    except (OSError, ValueError, AttributeError):
+    except OSError, ValueError, AttributeError:
         # stdin is not the controlling terminal. Job control therefore cannot suspend this process for reading from it.
         return sys.stdin is not None and sys.stdin.isatty()

@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from datetime import datetime, timedelta
 from functools import cached_property
-from typing import IO, TYPE_CHECKING, Any, TypeVar, overload
+from typing import IO, TYPE_CHECKING, Any, overload
 from uuid import UUID
 
 from ..api.commands import (
@@ -27,7 +27,7 @@ from ..api.commands import (
     ResolveCommand,
     RetryCommand,
 )
-from ..api.method import TIMEOUT_MAX_S, R, Request, Timed, to_wire
+from ..api.method import TIMEOUT_MAX_S, Request, Timed, to_wire
 from ..base.backoff import backoff
 from ..base.errors import FencepostError, NoEndpoint, NoLeader, OutcomeUnknown
 from ..base.times import Duration, moment_ns, seconds
@@ -52,7 +52,6 @@ if TYPE_CHECKING:
     from .log.client import LogClient
     from .log.sending import Sender
 
-T = TypeVar("T")
 
 _UNDER_WAY = (CommandState.COMMITTED, CommandState.DISPATCHED, CommandState.RETRY_WAIT)
 _POLL_MIN_S, _POLL_MAX_S = 0.01, 0.25
@@ -282,10 +281,10 @@ class AdminClient:
     def log(self) -> LogClient[bytes]: ...
 
     @overload
-    def log(self, record_type: type[T]) -> LogClient[T]: ...
+    def log[T](self, record_type: type[T]) -> LogClient[T]: ...
 
     @overload
-    def log(self, *, codec: Codec[T]) -> LogClient[T]: ...
+    def log[T](self, *, codec: Codec[T]) -> LogClient[T]: ...
 
     @overload
     def log(self, record_type: Any = ..., *, codec: Codec[Any] | None = ...) -> LogClient[Any]: ...
@@ -305,7 +304,7 @@ class AdminClient:
 
         return Sender(self._ask_of_log, self._timeout_s, unreachable_s=self._unreachable_s)
 
-    async def _ask_of_log(self, request: Timed[R], timeout_s: float) -> R:
+    async def _ask_of_log[R](self, request: Timed[R], timeout_s: float) -> R:
         from ..api.records import is_stale
 
         try:
@@ -316,7 +315,7 @@ class AdminClient:
                 raise
             raise no_endpoint(f"for {request.method.name}", endpoints) from None
 
-    async def ask(
+    async def ask[R](
         self,
         request: Request[R],
         *,
@@ -338,7 +337,7 @@ class AdminClient:
         call = RetryingCall(self._engines.current(), rule.name, parameters, limit_s, rule.idempotent, rule.writes)
         return request.parse_reply(await call.send(endpoint, leader))
 
-    async def ask_all(
+    async def ask_all[R](
         self, request: Request[R], *, timeout_s: Duration | None = None, discover: bool = False
     ) -> dict[str, R | FencepostError]:
         """As :meth:`call_all`, with a typed request and typed replies."""

@@ -19,12 +19,12 @@ from ..transport.address import Resolver, ThreadResolver
 from ..transport.backoff import SystemRandomness
 from ..transport.tls.credentials import Credentials
 from .admin import AdminClient
-from .bulk import C, submit_window
+from .bulk import submit_window
 from .command import check_id, checked_proposal, converted
 from .engine import Engine
 from .link import ClientOptions
 from .loops import Engines
-from .proposed import Proposed, R
+from .proposed import Proposed
 from .reroutes import Reroutes
 from .routes import Routes
 from .search import SWEEP_S
@@ -153,7 +153,7 @@ class Client(AdminClient):
         lane = (command.resource, command.lane) if command.lane else None
         return self._engines.current().start(int(wait), encode(command), command.operation_id, limit_s, lane)
 
-    def submit_many(
+    def submit_many[C: Command](
         self,
         commands: Iterable[C] | AsyncIterable[C],
         *,
@@ -171,7 +171,7 @@ class Client(AdminClient):
         """
         return submit_window(lambda command: self._start(command, wait, timeout_s), commands, window=window)
 
-    async def propose(
+    async def propose[R](
         self,
         data: object,
         *,

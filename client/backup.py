@@ -10,7 +10,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Protocol, TypeVar
+from typing import TYPE_CHECKING, Protocol
 
 from ..api.log import BeginSnapshot, Capture, EndSnapshot, NextPart
 from ..api.method import Request, to_wire
@@ -24,7 +24,6 @@ if TYPE_CHECKING:
     from ..storage.backup.files import BackupFile, BackupLabel
     from ..storage.backup.paths import Target
 
-_R = TypeVar("_R")
 
 TRIES = 3
 """How often a request is tried if the node is busy, or if a part of the backup does not arrive."""
@@ -36,7 +35,7 @@ END_TIMEOUT_S = 2.0
 class Ask(Protocol):
     """Sends a request to the one node that the backup is taken from."""
 
-    async def __call__(self, request: Request[_R], /) -> _R: ...
+    async def __call__[R](self, request: Request[R], /) -> R: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,7 +76,7 @@ async def save_from_cluster(
     """
     patient: Engine | None = None
 
-    async def ask(request: Request[_R]) -> _R:
+    async def ask[R](request: Request[R]) -> R:
         nonlocal endpoint, patient
         endpoint = endpoint or await _leader_address(engine, timeout_s)
         if patient is None:
@@ -141,7 +140,7 @@ def _snapshot_of(begun: Capture) -> Snapshot:
     return Snapshot(begun.last_index, begun.last_term, begun.last_time_ns, configuration, begun.configuration_index)
 
 
-async def _retried(ask: Ask, request: Request[_R], retry_on: type[FencepostError]) -> _R:
+async def _retried[R](ask: Ask, request: Request[R], retry_on: type[FencepostError]) -> R:
     for _ in range(TRIES - 1):
         try:
             return await ask(request)

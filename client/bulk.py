@@ -1,17 +1,14 @@
 """Submits many commands with a limit on how many are in flight, without creating a task per command."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable, Iterator
-from typing import Any, TypeVar
+from typing import Any
 
 from ..base.errors import FencepostError
 from ..outbox.requests import Answer
 from ..outbox.state.codec import Command
 
-C = TypeVar("C", bound=Command)
 Start = Callable[[Command], "asyncio.Future[Answer]"]
 
 
@@ -62,7 +59,7 @@ class _Window:
         self.changed.set()
 
 
-async def submit_window(
+async def submit_window[C: Command](
     start: Start, commands: Iterable[C] | AsyncIterable[C], *, window: int
 ) -> AsyncIterator[tuple[C, Answer | FencepostError]]:
     """Yield results in completion order. An exception from ``commands`` is raised after all earlier results."""

@@ -1,7 +1,5 @@
 """Calls to one node, the leader, any node or all nodes. Not on the hot path."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from dataclasses import dataclass

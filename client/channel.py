@@ -1,7 +1,5 @@
 """Sends the calls of a lease session through a client's engine."""
 
-from __future__ import annotations
-
 import os
 import time
 from functools import partial

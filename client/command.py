@@ -1,7 +1,5 @@
 """The public ``Command`` class, and its conversion to the form stored in the log."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping
 from datetime import datetime, timedelta

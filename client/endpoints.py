@@ -1,7 +1,5 @@
 """The endpoints that a client knows, and the presumed leader."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 
 from ..base.errors import Busy, FencepostError, HandshakeRefused, NoLeader, TlsFailed

@@ -4,8 +4,6 @@ It speaks the client protocol, but dials the peer port, since a firewall or a lo
 to other nodes. It has connections of its own, so Raft's messages never wait behind its requests.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The holder's side of ``async with client.lead(scope) as leader``."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import nullcontext

@@ -9,8 +9,6 @@ strict, they all belong to one caller, who will submit them again in order. The 
 the log has no gap. A request's timeout then starts when it becomes the first of its lane, and again at its commit.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from itertools import islice, takewhile
 

@@ -1,7 +1,5 @@
 """The client's side of one lease: its options, and what the holder may assume at a given time."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

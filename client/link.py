@@ -1,7 +1,5 @@
 """A client's connection to a node, and the state of each endpoint."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any, NamedTuple, Protocol

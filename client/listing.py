@@ -1,18 +1,16 @@
 """Iterates over the paginated replies of the admin method ``command.list``."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import AsyncIterator
 from typing import Protocol
 
 from ..api.commands import LIST_LIMIT_MAX, CommandSummary, ListCommands
-from ..api.method import R, Request
+from ..api.method import Request
 from ..base.times import Duration
 
 
 class _Client(Protocol):
-    async def ask(self, request: Request[R], *, timeout_s: Duration | None) -> R: ...
+    async def ask[R](self, request: Request[R], *, timeout_s: Duration | None) -> R: ...
 
 
 class Listing(AsyncIterator[CommandSummary]):

@@ -1,7 +1,5 @@
 """One engine for each event loop and process that uses a client: sockets and futures cannot be shared."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Callable
 from contextlib import suppress
@@ -10,7 +8,7 @@ from ..base.forks import PerProcess
 from .engine import Engine
 from .requests import closed_error
 
-_ByLoop = dict[asyncio.AbstractEventLoop, tuple[Engine, AsyncGenerator[None, None]]]
+_ByLoop = dict[asyncio.AbstractEventLoop, tuple[Engine, AsyncGenerator[None]]]
 
 
 class Engines:
@@ -61,13 +59,13 @@ def _disown(engines: _ByLoop) -> None:
         engine.disown()
 
 
-def _close_with_loop(engine: Engine) -> AsyncGenerator[None, None]:
+def _close_with_loop(engine: Engine) -> AsyncGenerator[None]:
     """Close ``engine`` when its event loop shuts down.
 
     asyncio has no shutdown hook, but ``asyncio.run`` closes suspended async generators before it closes the loop.
     """
 
-    async def hold() -> AsyncGenerator[None, None]:
+    async def hold() -> AsyncGenerator[None]:
         try:
             yield
         finally:

@@ -4,8 +4,6 @@ A cluster without a state machine takes plain bytes, and one with a machine refu
 they are until it knows of a machine. For everything else it first asks the leader for its :class:`ProposalRules`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable
@@ -208,7 +206,7 @@ def _fields_of(kind: type) -> Fields | None:
     """
     try:
         fields = Fields(kind, in_models=True)
-    except (TypeError, ValueError, NameError):  # The annotations are unusable, but encoding works without them.
+    except TypeError, ValueError, NameError:  # The annotations are unusable, but encoding works without them.
         return None
     return fields if fields.exist else None
 

@@ -2,22 +2,13 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Generic
+from typing import TYPE_CHECKING, Any
 
 from ..base.values import json_or_text
 from ..outbox.requests import Answer
 
-if TYPE_CHECKING:
-    from typing_extensions import TypeVar
 
-    R = TypeVar("R", default=Any)
-else:
-    from typing import TypeVar
-
-    R = TypeVar("R")
-
-
-class Proposed(Answer, Generic[R]):
+class Proposed[R = Any](Answer):
     """The answer to :meth:`Client.propose`. ``result``, ``index``, ``term`` and ``replayed`` are as in
     :class:`Applied`. If the cluster has no state machine, ``result`` is empty bytes.
     """

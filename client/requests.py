@@ -1,7 +1,5 @@
 """A pending client request, and the errors it can fail with."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from typing import Any

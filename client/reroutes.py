@@ -1,7 +1,5 @@
 """Failover time as a client sees it, which no node can measure."""
 
-from __future__ import annotations
-
 
 class Reroutes:
     """Counts how often the answering node changes, and measures the gap in service each time.

@@ -1,7 +1,5 @@
 """Chooses the address at which a client reaches a node that another node has named."""
 
-from __future__ import annotations
-
 
 class Routes:
     """An ordinary client dials the reported client address. ``PeerRoutes`` overrides this for a node's own client."""

@@ -4,8 +4,6 @@ The engine asks for a link to send on and reports what the nodes answer. Calls w
 the same probes.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from functools import partial

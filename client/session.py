@@ -5,8 +5,6 @@ Renewals are therefore batched, and never wait for requests for new leases. The 
 that the simulation can run this code.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import dataclass, field
@@ -14,7 +12,7 @@ from itertools import islice
 from typing import Any, Protocol
 
 from ..api.leases import GrantLeases, RenewLeases, Reports, RevokeLeases, WaitForLeases
-from ..api.method import R, Request, to_wire
+from ..api.method import Request, to_wire
 from ..base.errors import Busy, FencepostError, NoEndpoint, NoLeader, Outcome
 from ..base.logs import get_logger
 from ..leases.state.protocol import BATCH_MAX, WAIT_S, LeaseStatus
@@ -127,7 +125,7 @@ class Session:
             task.cancel()
         return list(self._tasks)
 
-    async def ask(self, request: Request[R], timeout_s: float = ATTEMPT_S) -> R:
+    async def ask[R](self, request: Request[R], timeout_s: float = ATTEMPT_S) -> R:
         try:
             async with asyncio.timeout(timeout_s):
                 return request.parse_reply(await self.channel.call(request.method.name, to_wire(request)))

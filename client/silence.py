@@ -5,8 +5,6 @@ slow answers into unknown outcomes. So silence only makes the client ask the oth
 are until one of those is a confirmed leader.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from ..transport.alarm import Alarm

@@ -10,7 +10,7 @@ from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import AbstractContextManager
 from itertools import chain
-from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Self, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Concatenate, Self, overload
 
 from ..api.commands import CommandSummary
 from ..base.errors import FencepostError
@@ -20,7 +20,7 @@ from ..base.times import Duration
 from ..outbox.requests import Answer, Wait
 from ..transport.tls.credentials import Credentials
 from .api import TTL_S, Client
-from .bulk import C
+from .command import Command
 from .listing import Listing
 from .requests import closed_error
 from .sync_holder import SyncLeader, lead_blocking
@@ -29,11 +29,8 @@ if TYPE_CHECKING:
     from ..api.proposals.codec import Codec
     from .log.sync import SyncLog
 
-P = ParamSpec("P")
-T = TypeVar("T")
 
-
-def _blocking(
+def _blocking[**P, T](
     method: Callable[Concatenate[Client, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[SyncClient, P], T]:
     @functools.wraps(method)
@@ -43,7 +40,7 @@ def _blocking(
     return call
 
 
-def _iterating(
+def _iterating[**P](
     method: Callable[Concatenate[Client, P], Listing],
 ) -> Callable[Concatenate[SyncClient, P], Iterator[CommandSummary]]:
     @functools.wraps(method)
@@ -132,10 +129,10 @@ class SyncClient:
     def log(self) -> SyncLog[bytes]: ...
 
     @overload
-    def log(self, record_type: type[T]) -> SyncLog[T]: ...
+    def log[T](self, record_type: type[T]) -> SyncLog[T]: ...
 
     @overload
-    def log(self, *, codec: Codec[T]) -> SyncLog[T]: ...
+    def log[T](self, *, codec: Codec[T]) -> SyncLog[T]: ...
 
     @overload
     def log(self, record_type: Any = ..., *, codec: Codec[Any] | None = ...) -> SyncLog[Any]: ...
@@ -159,7 +156,7 @@ class SyncClient:
         campaign = self._client.lead(scope, ttl_s=ttl_s, margin_s=margin_s, holder=holder, timeout_s=timeout_s)
         return lead_blocking(campaign, self._start)
 
-    def submit_many(
+    def submit_many[C: Command](
         self,
         commands: Iterable[C],
         *,
@@ -192,14 +189,14 @@ class SyncClient:
             for future in pending:
                 future.cancel()
 
-    def _wait_for(self, work: Coroutine[Any, Any, T]) -> T:
+    def _wait_for[T](self, work: Coroutine[Any, Any, T]) -> T:
         future = self._start(work)
         try:
             return future.result()
         finally:
             future.cancel()  # After KeyboardInterrupt, stop retrying.
 
-    def _start(self, work: Coroutine[Any, Any, T]) -> Future[T]:
+    def _start[T](self, work: Coroutine[Any, Any, T]) -> Future[T]:
         try:
             return self._threads.get().submit(work)
         except LoopStopped:

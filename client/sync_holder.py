@@ -1,7 +1,5 @@
 """``with sync_client.lead(scope) as leader``. The client's background thread renews the lease."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import threading

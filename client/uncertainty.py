@@ -3,8 +3,6 @@
 The client, embedded nodes and the HTTP API all retry, and all use this rule.
 """
 
-from __future__ import annotations
-
 from ..base.errors import (
     FencepostError,
     OperationIdReused,

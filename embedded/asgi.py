@@ -1,7 +1,5 @@
 """An embedded node's HTTP API, for the host program's own server."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

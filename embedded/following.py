@@ -1,10 +1,8 @@
 """Follows the commands that a node's state machine applies, by reading them back from the log."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator
-from typing import Any, TypeVar
+from typing import Any
 
 from ..api.local_connection import LocalConnection
 from ..api.log import GetEntries
@@ -17,14 +15,12 @@ from ..raft.node.loop import RaftLoop
 from ..server.calls.wakeups import Watch
 from ..server.values import LogEntry
 
-C = TypeVar("C")
-
 LOAD_PAUSE_S = 0.05
 
 
-async def follow(
+async def follow[C](
     loop: RaftLoop, watch: Watch, connection: LocalConnection, machine: ProposalApplier[C, Any] | None, start: int
-) -> AsyncGenerator[LogEntry[C], None]:
+) -> AsyncGenerator[LogEntry[C]]:
     """Yield the applied commands from index ``start`` until the node stops. See :meth:`Node.entries`."""
     applier, at = loop.applier, max(start, 1)
     while not watch.ended:
@@ -50,7 +46,7 @@ def _loads(loop: RaftLoop) -> bool:
     return loop.applier.condition.phase is Phase.LOADING
 
 
-def _applied(machine: ProposalApplier[C, Any], entry: Entry) -> LogEntry[C] | None:
+def _applied[C](machine: ProposalApplier[C, Any], entry: Entry) -> LogEntry[C] | None:
     proposal = proposal_in(entry.data) if entry.kind == EntryKind.EMBEDDED else b""
     if (envelope := decode_envelope(proposal)) is None or decode_version(proposal) is not None:
         return None

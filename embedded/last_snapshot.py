@@ -1,7 +1,5 @@
 """``snapshot_at_stop``: the next release starts from this snapshot, and so does not apply old entries again."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """A cluster node embedded in an application."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import AsyncGenerator, Callable, Collection, Iterable
@@ -9,7 +7,7 @@ from contextlib import aclosing
 from functools import partial
 from pathlib import Path
 from types import TracebackType
-from typing import IO, Any, Generic, Literal, TypeVar, cast, overload
+from typing import IO, Any, Literal, cast, overload
 from uuid import UUID
 
 from ..api.cluster import TransferLeader
@@ -53,16 +51,12 @@ from .running_node import RunningNode, is_in_use_here
 from .settings import NodeSettings, configuration_of
 from .single import ADDRESS, SingleNode
 
-C = TypeVar("C")
-R = TypeVar("R")
-T = TypeVar("T")
-
 TIMEOUT_S = 30.0
 """Default timeout of proposals, submissions and reads."""
 DEFAULT_RETENTION = ProposalRetention()
 
 
-class Node(Generic[C, R]):
+class Node[C, R]:
     """A cluster node in this process. Enter it once with ``async with``; it runs on that event loop.
 
     ``settings`` is a :class:`NodeSettings` or the path of a configuration file, which may also define resources.
@@ -351,7 +345,7 @@ class Node(Generic[C, R]):
             entry, operation_id, self._results, optional_seconds(timeout_s), wrapped
         )
 
-    async def read(
+    async def read[T](
         self,
         query: Callable[[], T] | Callable[[Any], T],
         *,
@@ -375,7 +369,7 @@ class Node(Generic[C, R]):
         return (await self._running.reads.ask(query, consistency, optional_seconds(timeout_s)))[0]
 
     @on_owner_loop
-    async def read_with_index(
+    async def read_with_index[T](
         self,
         query: Callable[[], T] | Callable[[Any], T],
         *,
@@ -468,7 +462,7 @@ class Node(Generic[C, R]):
     # -- observation --------------------------------------------------------------------------------
 
     @iterates_on_owner_loop
-    async def entries(self, start: int = 1) -> AsyncGenerator[LogEntry[C], None]:
+    async def entries(self, start: int = 1) -> AsyncGenerator[LogEntry[C]]:
         """Yield the proposals that the state machine applied, from log index ``start``, until the node closes.
 
         Repeated and refused proposals are left out. Raises :class:`NotFound` if the entries have been compacted;
@@ -482,7 +476,7 @@ class Node(Generic[C, R]):
         running.raise_if_failed()
 
     @iterates_on_owner_loop
-    async def leadership(self) -> AsyncGenerator[Leadership, None]:
+    async def leadership(self) -> AsyncGenerator[Leadership]:
         """Yield the current leadership and each change, until the node stops.
 
         A slow consumer may miss a change, but can detect that by comparing terms.

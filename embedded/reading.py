@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from ..base.errors import ConfigurationError, NoLeader, NotLeader
 from ..machines.hosts.interface import Answer
@@ -19,7 +19,6 @@ if TYPE_CHECKING:
     from ..server.node import Server
     from .running_node import RunningNode
 
-T = TypeVar("T")
 
 READ_PAUSE_S = 0.05
 """Delay before retrying an unconfirmed read, unless the leader changes first."""
@@ -49,7 +48,7 @@ class _Try:
             elif not self.answer.done():
                 self.answer.set_result((self.function(), server.applier.last_applied, None))
             self.is_confirmed = True
-        except (KeyboardInterrupt, SystemExit):
+        except KeyboardInterrupt, SystemExit:
             raise
         except BaseException as error:  # This fails only the read, and does not stop the node.
             self._fail(error)
@@ -81,13 +80,13 @@ class Reads:
         finally:
             self._deadlines.remove(key)
 
-    async def ask(
+    async def ask[T](
         self, query: Callable[..., T], consistency: str, timeout_s: float | None, *, with_index: bool = False
     ) -> tuple[T, int]:
         """Return the query's result, and with ``with_index`` the exact index of the state that it saw."""
         try:
             level = _CONSISTENCIES[consistency]
-        except (KeyError, TypeError):
+        except KeyError, TypeError:
             remedy = "one of: " + ", ".join(Consistency)
             raise ConfigurationError(f"unknown consistency {consistency!r}", next_step=remedy) from None
         within_s = self._timeout_s if timeout_s is None else timeout_s

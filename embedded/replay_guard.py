@@ -8,8 +8,6 @@ snapshot may vary, and a machine may skip the commands that it has. For the same
 only on two proofs: the machine has once started exactly as a node left it, and an old command changes it again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any

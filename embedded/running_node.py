@@ -1,7 +1,5 @@
 """The components of a running embedded node, from start to close."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import weakref

@@ -1,7 +1,5 @@
 """An embedded node's settings, and their conversion to a configuration."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """``Node.status``: computed on the node's loop, which also publishes it for other threads."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from types import MappingProxyType

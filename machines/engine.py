@@ -1,7 +1,5 @@
 """What a node needs of a ``SqliteMachine``, beyond the methods of every machine on disk."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager

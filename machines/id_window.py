@@ -3,8 +3,6 @@
 Each node compares for itself, because only it knows the timeouts of its callers.
 """
 
-from __future__ import annotations
-
 import math
 
 from ..base.settings import format_duration

@@ -1,13 +1,12 @@
 """Derives a state machine's codecs from the annotations of its ``apply``."""
 
-from __future__ import annotations
-
 import inspect
 from functools import partial
 from typing import Any, TypeVar, get_type_hints
 
 from ..api.proposals.codec import Codec, MsgpackCodec
 from ..base.errors import ConfigurationError
+from ..base.signatures import signature_of
 from .protocols import takes_context
 
 
@@ -26,7 +25,7 @@ def codecs_of(machine: Any) -> tuple[Codec[Any], Codec[Any]]:
             f"the annotations of {type(machine).__qualname__}.apply cannot be read: {error}",
             next_step="define the types at module level, or pass commands= and results=",
         ) from error
-    parameters = list(inspect.signature(apply).parameters)
+    parameters = list(signature_of(apply).parameters)
     place = 3
     if takes_context(machine):  # A static or class method shows no ``self``.
         place = 1 if isinstance(inspect.getattr_static(machine, "apply", None), staticmethod | classmethod) else 2

@@ -1,16 +1,10 @@
 """The latest report of each member, for as long as it counts."""
 
-from __future__ import annotations
-
-from typing import Generic, TypeVar
-
 from ..raft.node.loop import RaftLoop
 from ..transport.peers.interface import PeerNetwork
 
-T = TypeVar("T")
 
-
-class PeerReports(Generic[T]):
+class PeerReports[T]:
     """A report ends after ``life_ns``, or earlier if its sender is restarted or removed."""
 
     def __init__(self, loop: RaftLoop, network: PeerNetwork, life_ns: int) -> None:

@@ -1,7 +1,5 @@
 """Tells a client what it must know to propose as this node does."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any

@@ -1,7 +1,5 @@
 """Appends the proposals of programs and clients to the log, and answers them with their results."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any

@@ -1,21 +1,17 @@
 """What an application implements: a state machine in memory, or one on disk."""
 
-from __future__ import annotations
-
 import inspect
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Sequence
 from contextlib import AbstractContextManager
-from typing import Any, Generic, Protocol, TypeVar, get_type_hints, runtime_checkable
+from typing import Any, Protocol, get_type_hints, runtime_checkable
 
 import msgspec
 
 from ..base.errors import StorageError
+from ..base.signatures import signature_of
 from ..outbox.state.codec import Enqueued
 from ..outbox.state.enqueued import default_id
-
-C_contra = TypeVar("C_contra", contravariant=True)
-R_co = TypeVar("R_co", covariant=True)
 
 
 class ApplyContext(msgspec.Struct, frozen=True, dict=True):
@@ -52,7 +48,7 @@ class ApplyContext(msgspec.Struct, frozen=True, dict=True):
         return self
 
 
-class StateMachine(Protocol[C_contra, R_co]):
+class StateMachine[C, R](Protocol):
     """Application state in memory, replicated by applying the same proposals in the same order on every node.
 
     The methods are called on the node's loop. To refuse a proposal, raise :class:`ProposalRejected` before
@@ -60,7 +56,7 @@ class StateMachine(Protocol[C_contra, R_co]):
     ``apply`` may also take ``(context, proposal)``, with an :class:`ApplyContext`.
     """
 
-    def apply(self, index: int, term: int, command: C_contra) -> R_co:
+    def apply(self, index: int, term: int, command: C) -> R:
         """Apply a committed proposal. Must be deterministic: no I/O, clock or randomness."""
 
     def snapshot(self) -> Iterable[bytes]:
@@ -87,17 +83,17 @@ class Digesting(Protocol):
         """Return a short digest of the state. It must be cheap: it is called every thousand entries."""
 
 
-class ContextMachine(Protocol[C_contra, R_co]):
+class ContextMachine[C, R](Protocol):
     """A :class:`StateMachine` whose ``apply`` takes a context."""
 
-    def apply(self, context: ApplyContext, command: C_contra, /) -> R_co: ...
+    def apply(self, context: ApplyContext, command: C, /) -> R: ...
 
     def snapshot(self) -> Iterable[bytes]: ...
 
     def restore(self, chunks: Iterable[bytes]) -> None: ...
 
 
-class DiskStateMachine(ABC, Generic[C_contra, R_co]):
+class DiskStateMachine[C, R](ABC):
     """The base class of a state that outlives the process. The node goes on from what it has applied.
 
     Beside its state, the machine stores the node's *bookmarks*. A bookmark is opaque bytes under a log index, and holds
@@ -114,7 +110,7 @@ class DiskStateMachine(ABC, Generic[C_contra, R_co]):
         """Open or create the state, and return its bookmarks in the order of their indexes."""
 
     @abstractmethod
-    def apply(self, context: ApplyContext, command: C_contra) -> R_co:
+    def apply(self, context: ApplyContext, command: C) -> R:
         """Apply a proposal in the transaction of the current batch, and begin one if needed. Must be deterministic.
 
         For a business error, undo the proposal's own changes and raise :class:`ProposalRejected`.
@@ -149,7 +145,7 @@ class DiskStateMachine(ABC, Generic[C_contra, R_co]):
         """
         return False
 
-    def _mark_damaged(self) -> None:
+    def _mark_damaged(self) -> None:  # noqa: B027 - a machine need not keep such a mark
         """Remember across restarts that the files are damaged. Any thread may call this."""
 
     def _file_bytes(self) -> dict[str, int]:
@@ -176,7 +172,7 @@ class DiskStateMachine(ABC, Generic[C_contra, R_co]):
         """Roll back a batch that is not committed, and close the files."""
 
 
-AnyMachine = StateMachine[C_contra, R_co] | ContextMachine[C_contra, R_co] | DiskStateMachine[C_contra, R_co]
+type AnyMachine[C, R] = StateMachine[C, R] | ContextMachine[C, R] | DiskStateMachine[C, R]
 
 
 def takes_context(machine: Any) -> bool:
@@ -184,8 +180,8 @@ def takes_context(machine: Any) -> bool:
     if isinstance(machine, DiskStateMachine):
         return True
     try:
-        outer, inner = inspect.signature(machine.apply, follow_wrapped=False), inspect.signature(machine.apply)
-    except (TypeError, ValueError):  # A compiled function may have no signature.
+        outer, inner = signature_of(machine.apply, follow_wrapped=False), signature_of(machine.apply)
+    except TypeError, ValueError:  # A compiled function may have no signature.
         return False
     if not (_accepts(outer, 2) and _accepts(outer, 3)):
         return _accepts(outer, 2)

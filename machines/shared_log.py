@@ -1,7 +1,5 @@
 """The state machines that share a node's log."""
 
-from __future__ import annotations
-
 from ..leases.state.machine import CoordinationMachine
 from ..outbox.state.machine import OutboxMachine
 from ..raft.core.entry import EntryKind

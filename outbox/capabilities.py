@@ -1,7 +1,5 @@
 """The optional members of a resource, each declared once, with its default."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import suppress
 from types import MappingProxyType

@@ -4,8 +4,6 @@ A traceback is too large for the replicated log. It is kept as text, because an 
 with them all of the handler's local variables.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """The arguments and exceptions of Python handlers (docs/handlers.md)."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any

@@ -1,7 +1,5 @@
 """The requests that clients send to a node, its answers, and the protocols that carry them."""
 
-from __future__ import annotations
-
 from enum import IntEnum
 from typing import Any, Literal, NamedTuple, Protocol
 

@@ -1,7 +1,5 @@
 """The protocols that resources implement, and the attempts, outcomes and fences that pass through them."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Mapping, Sequence
 from concurrent.futures import Future

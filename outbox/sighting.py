@@ -1,7 +1,5 @@
 """What a drill or a held cluster can see of a resource or a source without writing to it."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 READS = " reads: "

@@ -1,7 +1,5 @@
 """What a node reports about its resources. A field has a default if some versions do not send it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from enum import StrEnum
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """What the Raft code reports to callers. It is apart from that code so that clients can import it cheaply."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 
 from msgspec import Struct

@@ -1,7 +1,5 @@
 """Finds kinds of resource: the folders beside this file, then other packages. A kind is imported on first use."""
 
-from __future__ import annotations
-
 import inspect
 import pkgutil
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 Standalone, embedded and simulated nodes are all :class:`WiredNode` objects. They differ only in their ports.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import partial
 from importlib import metadata

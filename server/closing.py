@@ -1,7 +1,5 @@
 """Stops a node once, however many callers ask for that, and even if they are cancelled, and says why it has stopped."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress

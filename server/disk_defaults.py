@@ -3,14 +3,9 @@
 Its snapshots only sync the machine, so it can take them often. A shorter log saves memory and time at the start.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
-from typing import TypeVar
 
 from .config.settings import NodeConfiguration, SnapshotsConfiguration, StorageConfiguration
-
-S = TypeVar("S", StorageConfiguration, SnapshotsConfiguration)
 
 
 def with_short_log(configuration: NodeConfiguration) -> NodeConfiguration:
@@ -22,7 +17,7 @@ def with_short_log(configuration: NodeConfiguration) -> NodeConfiguration:
     )
 
 
-def _defaulting(section: S, **values: int) -> S:
+def _defaulting[S: (StorageConfiguration, SnapshotsConfiguration)](section: S, **values: int) -> S:
     usual = type(section)()
     return replace(
         section, **{name: new for name, new in values.items() if getattr(section, name) == getattr(usual, name)}

@@ -4,8 +4,6 @@ Usually the state of Raft's own connection to the leader answers this, since for
 this node does not dial it, the address is tried every few seconds instead.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Gathers a node's facts for the health function, and hands the findings to the parts that display them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from msgspec.structs import astuple

@@ -1,7 +1,5 @@
 """Connects a node's :class:`History` to its data directory, its Raft loop and its status."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 from ..api.status import Check, HistoryStatus, Peer

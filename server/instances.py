@@ -6,8 +6,6 @@ what a node has seen for itself. The record is part of the cluster's state machi
 it must not be believed before it is committed, nor hold up a membership change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from typing import Any
 

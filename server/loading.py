@@ -1,7 +1,5 @@
 """Reads a node's log and newest snapshot. This changes no state machine, so it may run on any thread."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from typing import NamedTuple
 

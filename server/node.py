@@ -1,7 +1,5 @@
 """A node that uses real files, sockets, threads and the system clock."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

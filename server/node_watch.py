@@ -4,8 +4,6 @@ Each node tells its peers what it knows of itself. Every node also measures for 
 for how long a condition has lasted, so that a failover does not start these times again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from typing import NamedTuple

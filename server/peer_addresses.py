@@ -1,7 +1,5 @@
 """Passes membership changes to the transport, and records members' new addresses in the log."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """What a node is assembled from: its ports and its settings."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager, nullcontext

@@ -1,16 +1,10 @@
 """Values returned by the embedding API."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from typing import Generic, TypeVar
 
 from ..base.token import FencingToken
 from .calls.enqueued_commands import EnqueuedCommand
-
-C_co = TypeVar("C_co", covariant=True)
-R_co = TypeVar("R_co", covariant=True)
 
 
 class _HasCommands:
@@ -20,10 +14,10 @@ class _HasCommands:
 
 
 @dataclass(frozen=True, slots=True)
-class Applied(_HasCommands, Generic[R_co]):
+class Applied[R](_HasCommands):
     """The result of a committed and applied proposal."""
 
-    result: R_co
+    result: R
     index: int
     """Log index of the first proposal with this id."""
     term: int
@@ -37,7 +31,7 @@ class Applied(_HasCommands, Generic[R_co]):
 
 
 @dataclass(frozen=True, slots=True)
-class LogEntry(Generic[C_co]):
+class LogEntry[C]:
     """A proposal that the state machine applied, with its position in the log."""
 
     index: int
@@ -46,7 +40,7 @@ class LogEntry(Generic[C_co]):
     """Cluster time, nanoseconds since the Unix epoch."""
     operation_id: str
     """Empty if the proposal had no id."""
-    command: C_co
+    command: C
     """The proposal, as ``apply`` received it."""
 
 

@@ -1,7 +1,5 @@
 """Tells submissions and proposals whether the cluster has halted (``WritePolicy``)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

@@ -7,8 +7,6 @@ The relay's connections are given up only if another server has answered. A conn
 nothing: the password may have expired, or the server may have no connection to spare, and the open ones still work.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

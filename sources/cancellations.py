@@ -12,14 +12,12 @@ A cancellation is a row of the outbox table (docs/scheduling.md#cancel). The rel
 The cancellation is deleted last. After any interruption, the next relay therefore finds it and repeats both steps.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from itertools import islice
 from operator import itemgetter
-from typing import Any, TypeVar
+from typing import Any
 
 from ..base.levels import LATE_CANCEL_LEVEL
 from ..base.logs import get_logger
@@ -49,7 +47,6 @@ from .rows import notes_of
 from .submitter import stored_error
 from .table import FIRST_ID, Row
 
-T = TypeVar("T")
 _LOG = get_logger("fencepost.sources")
 
 WAIT_S = 5
@@ -148,7 +145,7 @@ class Cancellations:
                 late[row] = "" if row.was_late or self._no_repeat(row) else stored_error(*self.late.error(row))
         return late
 
-    def _with_successors(self, notes: Mapping[str, T]) -> Mapping[str, T]:
+    def _with_successors[T](self, notes: Mapping[str, T]) -> Mapping[str, T]:
         """Extend each cancellation to the new ids of renamed rows, since the application knows only the original id."""
         successors = partial(successors_in_use, self._machine, takes_new_rows=self._takes_new_rows())
         return {each: note for name, note in notes.items() for each in (name, *successors(name))}

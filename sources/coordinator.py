@@ -1,7 +1,5 @@
 """Runs a relay for each source while this node leads, and reports their state."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping

@@ -5,16 +5,12 @@ drive it. Drivers are recognised by name, so none has to be installed. Nothing d
 its connection: its cursor class, row factory or pipeline mode.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import closing, nullcontext, suppress
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from ..base.foreign import is_instance
-
-T = TypeVar("T")
 
 
 class Unsupported(TypeError):
@@ -30,12 +26,12 @@ class Database(NamedTuple):
     """The driver's connection, whichever wrapper it was reached through."""
 
 
-Steps = Generator[tuple[str, Sequence[Any]], list[tuple[Any, ...]], T]
+type Steps[T] = Generator[tuple[str, Sequence[Any]], list[tuple[Any, ...]], T]
 """Yields SQL with a ``?`` for each parameter, and the parameters."""
-Work = Callable[[Database], Steps[T]]
+type Work[T] = Callable[[Database], Steps[T]]
 
 
-def run(connection: Any, work: Work[T]) -> T:
+def run[T](connection: Any, work: Work[T]) -> T:
     database, execute = _open(connection)
     steps = work(database)
     try:
@@ -46,7 +42,7 @@ def run(connection: Any, work: Work[T]) -> T:
         return stop.value  # type: ignore[no-any-return]  # StopIteration does not keep the generator's type.
 
 
-async def run_async(connection: Any, work: Work[T]) -> T:
+async def run_async[T](connection: Any, work: Work[T]) -> T:
     if is_instance(connection, "sqlalchemy", "async_scoped_session"):
         connection = connection()
     if is_instance(connection, "sqlalchemy", "AsyncSession", "AsyncConnection"):
@@ -126,8 +122,8 @@ def _prepared(cursor: Any, sql: str) -> str:
 def sqlite_autocommits(connection: sqlite3.Connection) -> bool:
     """Whether the next write would commit by itself."""
     automatic = connection.isolation_level is None
-    with suppress(AttributeError, sqlite3.ProgrammingError):  # Before 3.12, or on another thread, the read can fail.
-        automatic |= connection.autocommit is True  # type: ignore[attr-defined]  # mypy checks for Python 3.11.
+    with suppress(sqlite3.ProgrammingError):  # On another thread, the read can fail.
+        automatic |= connection.autocommit is True
     return automatic and not connection.in_transaction
 
 

@@ -3,8 +3,6 @@
 Each entry is a no-op for a command in another state than it expects, so the entries may be interrupted and repeated.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from ..base.token import FencingToken

@@ -4,8 +4,6 @@ A line has either one ending or many plain successes. Version 0.6.0 takes the la
 empty id, and so ignores it.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple

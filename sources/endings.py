@@ -7,8 +7,6 @@ One rule must always hold: a stamp is stored only after every earlier ending. A 
 what has changed since the stored stamp.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from itertools import chain, pairwise

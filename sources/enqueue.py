@@ -1,7 +1,5 @@
 """The application's side of a source: writes rows to the outbox table, and lists them for tests (docs/sources.md)."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Mapping

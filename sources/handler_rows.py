@@ -4,8 +4,6 @@ A database that goes back in time loses a handler's effect together with its row
 run. So a default id is derived from the handler's command, and a redone handler marks its rows.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterator

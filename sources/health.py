@@ -1,7 +1,5 @@
 """Reads the facts about a source's health from its relay's progress, on the node's loop."""
 
-from __future__ import annotations
-
 from copy import copy
 
 from ..base.units import SECOND

@@ -4,8 +4,6 @@ Until a leader has read all sources, no resource is activated and no deadline is
 interrupted at any point: the next leader starts it again.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection, Sequence
 

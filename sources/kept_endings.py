@@ -5,8 +5,6 @@ own ending can be restored too. The answers do not depend on how far the restore
 same ones.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 import msgspec
@@ -33,7 +31,7 @@ class Report(msgspec.Struct):
 def report_in(command: CommandRecord) -> Report | None:
     try:
         return msgspec.json.decode(command.payload, type=Report) if is_follow_up_id(command.operation_id) else None
-    except (msgspec.DecodeError, UnicodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeError, RecursionError:
         return None  # This is no follow-up: earlier versions let clients submit ids of the same form.
 
 

@@ -8,8 +8,6 @@ one would silently lose that work. So a row with the id of a cancelled command i
 - Its time of creation shows that it was written before the cancellation.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

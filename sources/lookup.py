@@ -1,7 +1,5 @@
 """``source.find``: says why the row with an operation id is still in its table. Also cancels such a row."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass

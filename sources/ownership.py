@@ -4,8 +4,6 @@ If a new deployment fails to start, the previous one keeps running, which is bet
 node has not applied its log yet, so only the claim is compared here. The relay compares the rest.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

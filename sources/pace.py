@@ -1,7 +1,5 @@
 """Spaces out the scans of a table, so that they take only a share of the database's time."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 

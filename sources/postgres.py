@@ -9,8 +9,6 @@ signals by holding an advisory lock exclusively. A writer that does not notify h
 commits, so the relay cannot become idle and miss its rows.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Collection, Sequence

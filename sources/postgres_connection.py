@@ -1,7 +1,5 @@
 """The connection of a PostgreSQL source."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any

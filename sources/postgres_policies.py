@@ -4,8 +4,6 @@ There is no way to test whether a policy hides a row. So a policy counts as open
 condition's alternatives, mentions no column and is true for this session, such as ``current_user = 'relay'``.
 """
 
-from __future__ import annotations
-
 import re
 
 from ..resources.postgres.connection import Session

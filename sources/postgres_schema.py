@@ -1,7 +1,5 @@
 """Creates the tables of a PostgreSQL source, and checks that the nodes' role can relay from them."""
 
-from __future__ import annotations
-
 from ..base.errors import ConfigurationError
 from ..resources.postgres.connection import Session
 from ..resources.postgres.definers import revoke_triggers

@@ -4,8 +4,6 @@ They come from an application whose search path differs from the source's. The s
 ``enqueue`` pays nothing for it.
 """
 
-from __future__ import annotations
-
 from .postgres_connection import SourceConnection
 from .table import Owner
 

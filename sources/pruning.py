@@ -4,8 +4,6 @@ A row stays while its command, or a follow-up of it, is unfinished. A restore th
 would execute a dead letter or repeat a follow-up, so these are stored again before the old endings are deleted.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection
 from itertools import chain

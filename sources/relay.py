@@ -4,14 +4,12 @@ A row is deleted only after its command is committed, and the log deduplicates b
 interrupted, repeated, or executed by two relays.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection, Coroutine, Hashable, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import Any
 
 from ..base.errors import Busy, CommandInvalid, FencepostError, NotFound
 from ..base.logs import get_logger
@@ -30,7 +28,6 @@ from .submitter import Batch, BatchSubmitter, Outcome, Submission
 from .table import FIRST_ID, Owner, Row, Skipped, Survey, Table, TableChanged, qualified, run_on
 from .window import FEW_LANES, Pause
 
-T = TypeVar("T")
 _LOG = get_logger("fencepost.sources")
 
 RETRY_S = 0.5
@@ -484,7 +481,7 @@ class Relay:
             pace.took_s = time() - started if survey else 0
             await asyncio.sleep(max(SURVEY_S, pace.rest_s))
 
-    async def _on_node(self, work: Callable[..., Coroutine[Any, Any, T]], *arguments: Any) -> T:
+    async def _on_node[T](self, work: Callable[..., Coroutine[Any, Any, T]], *arguments: Any) -> T:
         return await run_on(self._node_loop, work, *arguments)
 
     def _failed(self, error: Exception) -> None:

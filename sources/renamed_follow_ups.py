@@ -13,8 +13,6 @@ A follow-up with a stable id needs none of this, unless a kept ending names anot
 was raised after the backup, or if a kept row enters the restored log in a later round (see ``outbox/state/rounds.py``).
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection, Mapping
 

@@ -4,14 +4,12 @@ One source may have kept a command, and another its cancellation. So this waits 
 all sources. No source stores a new stamp before this has finished, so the next leader repeats whatever is interrupted.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Collection, Iterable, Iterator
 from dataclasses import dataclass, field
 from itertools import chain
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from ..base.errors import NotLeader
 from ..base.levels import LOST_ENDINGS_LEVEL
@@ -31,8 +29,6 @@ from .ending_rows import KeptEnding
 from .kept_endings import KeptEndings, report_in
 from .rows import notes_of
 from .table import Kept
-
-T = TypeVar("T")
 
 POLL_S = 0.02
 READ_COST_MAX = 1000
@@ -152,7 +148,7 @@ class Restoration:
         tables = *machine.dead.values(), *machine.failed_follow_ups.values(), *machine.pending.values()
         return list(chain(*map(dict.values, tables)))
 
-    async def _paced(self, items: Iterable[T]) -> AsyncIterator[T]:
+    async def _paced[T](self, items: Iterable[T]) -> AsyncIterator[T]:
         """Bounds the work that the caller does for these items in one turn of the loop."""
         archive, cost = self._machine.archive, self._machine.archive.read_cost
         for number, item in enumerate(items, 1):

@@ -1,7 +1,5 @@
 """Carries out the rules of ``agreement/reused_ids.py`` for one relay."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Converts a row of the outbox table to a command, or to a cancellation."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterable, Sequence

@@ -1,7 +1,5 @@
 """The ``[sources.NAME]`` tables of a configuration. A database's code is imported on first use."""
 
-from __future__ import annotations
-
 import os
 import re
 from abc import ABC, abstractmethod

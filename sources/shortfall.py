@@ -3,8 +3,6 @@
 Only tables older than 0.5.0 keep a node from starting.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Iterable

@@ -4,8 +4,6 @@ SQLite has one writer at a time, so ids rise in commit order and a read can cont
 count edits to existing rows. When that count changes, reading starts again from the first row.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sqlite3
@@ -15,7 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from ..base.errors import ConfigurationError, ResourceUnavailable
 from ..base.logs import get_logger
@@ -71,7 +69,6 @@ from .table import (
     read_refused,
 )
 
-T = TypeVar("T")
 _LOG = get_logger("fencepost.sources")
 
 _BUSY_TIMEOUT_MS, _CREATE_TIMEOUT_MS = 250, 5000
@@ -214,7 +211,7 @@ class SqliteTable:
         self._woken = asyncio.Event()
         self._version_checked = False
 
-    async def _transact(self, work: Callable[[sqlite3.Connection], T], *, write: bool, create: bool = False) -> T:
+    async def _transact[T](self, work: Callable[[sqlite3.Connection], T], *, write: bool, create: bool = False) -> T:
         def run() -> T:
             if not create and not self._path.exists():
                 raise not_initialised(self._name, f"{self._path} does not exist")
@@ -398,7 +395,7 @@ class SqliteTable:
         now = database.execute(f"{_SELECT} FROM fencepost_outbox {_LISTED}", (json.dumps(list(versions)),))
         return {found[0] for found in now if hash(found) == versions[found[0]]}
 
-    async def _unless_busy(self, work: Callable[[sqlite3.Connection], T]) -> T | None:
+    async def _unless_busy[T](self, work: Callable[[sqlite3.Connection], T]) -> T | None:
         """Returns None, with nothing changed, if another writer holds the database lock."""
         try:
             return await self._transact(work, write=True)

@@ -1,7 +1,5 @@
 """Notices that an application enqueues into another SQLite file than its node reads. Only the application can tell."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Collection
 from contextlib import suppress

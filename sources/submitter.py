@@ -1,7 +1,5 @@
 """Submits a relay's batches. Runs on the node's loop."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial

@@ -1,11 +1,9 @@
 """What the relay needs of an outbox table, and what its two implementations share."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Callable, Collection, Coroutine, Hashable, Mapping, Sequence
-from typing import Any, NamedTuple, Protocol, TypeVar
+from typing import Any, NamedTuple, Protocol
 
 from ..base.backoff import backoff
 from ..base.errors import ConfigurationError, NotFound, OperationIdReused, StaleLeader, WrongCluster
@@ -15,8 +13,6 @@ from ..outbox.sighting import Sighting
 from ..outbox.state.codec import PAYLOAD_BYTES_MAX, TIME_NS_MAX
 from ..outbox.state.loss_table import EFFECT_LOST, ROW_WAS_LOST
 from ..outbox.status import Exposure
-
-T = TypeVar("T")
 
 BATCH_ROWS = 1000
 BATCH_BYTES = 4 << 20
@@ -448,7 +444,7 @@ class Table(Protocol):
     async def close(self) -> None: ...
 
 
-async def run_on(loop: asyncio.AbstractEventLoop, work: Callable[..., Coroutine[Any, Any, T]], *arguments: Any) -> T:
+async def run_on[T](loop: asyncio.AbstractEventLoop, work: Callable[..., Coroutine[Any, Any, T]], *arguments: Any) -> T:
     """Let the relay's thread wait for work on the node's loop."""
     return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work(*arguments), loop))
 

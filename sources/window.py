@@ -8,8 +8,6 @@ A few stuck lanes could use up a resource's limit and block all others. To preve
 each lane starts with a small limit that grows as the lane finishes commands, as in TCP's slow start.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import NamedTuple

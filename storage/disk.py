@@ -7,8 +7,6 @@ Methods raise :class:`OSError` unchanged and never repeat a write or a sync: aft
 lost pages clean, and a second sync would falsely succeed. Only opening a file is tried again (see ``shortage``).
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import math
@@ -19,14 +17,13 @@ from collections.abc import Callable, Sequence
 from errno import ECANCELED, EIO, ESTALE
 from functools import partial
 from pathlib import Path
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from ..base.forks import withhold
 from ..base.fsync import fdatasync, fsync
 from ..base.private_files import FOLDER_MODE, private
 from .shortage import Retry, patiently
 
-T = TypeVar("T")
 Buffer = bytes | memoryview
 
 DELETION_CHECK_S = 0.005
@@ -179,7 +176,7 @@ class RealDisk:
     def descriptor(self, path: Path, flags: int) -> int:
         return self._retry(partial(private, path, flags))
 
-    def _with_file(self, path: Path, flags: int, use: Callable[[int], T]) -> T:
+    def _with_file[T](self, path: Path, flags: int, use: Callable[[int], T]) -> T:
         """The file is closed within the call, so that ``retry`` can take back a descriptor that it has lent."""
 
         def call() -> T:

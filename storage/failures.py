@@ -1,7 +1,5 @@
 """Converts OS errors and corruption to fencepost errors. Every message names the file."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from errno import EDQUOT, EIO, ENOSPC, EROFS, ESTALE

@@ -4,14 +4,11 @@ Used by checks and ``log`` commands. If the node is running, the result is a rec
 be synced yet.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
-from typing import TypeVar
 
 import aiofiles
 
@@ -23,14 +20,12 @@ from .disk import Disk, RealDisk
 from .log.recovery import Recovered, load_log
 from .snapshots.store import find_newest
 
-_T = TypeVar("_T")
-
 ATTEMPTS = 3
 """A running node's files can look corrupt: a read may see a later record before an earlier one, or a snapshot may be
 replaced meanwhile. Real corruption persists."""
 
 
-def _retrying(read: Callable[[], _T]) -> _T:
+def _retrying[T](read: Callable[[], T]) -> T:
     for _ in range(ATTEMPTS - 1):
         with suppress(StorageCorrupt):
             return read()

@@ -7,8 +7,6 @@ The node's event loop must not wait, because the program may need that loop to c
 and closes them at once, so it borrows from some descriptors that the node has set aside.
 """
 
-from __future__ import annotations
-
 import os
 import resource
 import threading
@@ -17,11 +15,9 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, suppress
 from contextvars import ContextVar
 from errno import EMFILE, ENFILE
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from ..base.logs import get_logger
-
-T = TypeVar("T")
 
 PAUSE_S = 0.05
 """The time between two tries."""
@@ -118,10 +114,10 @@ class Doubts:
 
 
 class Retry(Protocol):
-    def __call__(self, call: Callable[[], T]) -> T: ...
+    def __call__[T](self, call: Callable[[], T]) -> T: ...
 
 
-def patiently(call: Callable[[], T]) -> T:
+def patiently[T](call: Callable[[], T]) -> T:
     """Run ``call`` through the node's :meth:`Shortage.retry` on a worker thread. Other threads call it only once."""
     shortage = _SERVING.get()
     return call() if shortage is None else shortage.retry(call)
@@ -173,7 +169,7 @@ class Shortage:
             while len(self._spares) < SPARES and not self._ended.is_set():
                 self._spares.append(os.open(os.devnull, os.O_RDONLY))
 
-    def _borrowing(self, call: Callable[[], T]) -> T:
+    def _borrowing[T](self, call: Callable[[], T]) -> T:
         self._is_borrowing, gives_up_at = True, time.monotonic() + LOOP_WAIT_S
         try:
             while True:
@@ -205,7 +201,7 @@ class Shortage:
             _LOG.error("descriptors_exhausted", reason=self._reason, next_step=REMEDY)
         return True
 
-    def retry(self, call: Callable[[], T]) -> T:
+    def retry[T](self, call: Callable[[], T]) -> T:
         """Return the result of ``call``, which must be safe to repeat if it could not open a file."""
         if threading.get_ident() == self._loop_thread:
             return self._borrowing(call)

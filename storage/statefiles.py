@@ -4,8 +4,6 @@ Layout, big-endian: magic ``fencepst``, version u16, body length u32, body (msgp
 covers the file's kind, so that one state file cannot be mistaken for another. Each kind has its own version number.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 from struct import Struct

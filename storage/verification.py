@@ -1,7 +1,5 @@
 """Verifies a whole data directory without locking or changing it."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import NamedTuple

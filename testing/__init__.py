@@ -7,35 +7,35 @@ name too. :class:`Cluster` runs several nodes in the test's process, on real por
 :func:`enqueued` are for unit tests of handlers, and of code that enqueues commands.
 """
 
-from __future__ import annotations
-
-from importlib import import_module
-
 # The names are loaded when first used, because pytest imports this package for its plugin in every run.
-_NAMES_BY_MODULE = {
-    "..sources.enqueue": ["enqueued", "enqueued_async"],
-    ".contracts.report": ["CellReport", "ContractViolated", "Report", "Verdict"],
-    ".contracts.run": ["effect_contract"],
-    ".contracts.world": ["ClaimedEffect", "NotShown", "World"],
-    ".embedded.checking.script": ["StateMachineFaulty"],
-    ".embedded.cluster": ["Cluster"],
-    ".embedded.contexts": ["effect_context"],
-    ".embedded.draining": ["Stuck"],
-    ".embedded.machine_check": ["check_state_machine"],
-    ".embedded.outbox_runner": ["OutboxRunner"],
-    ".embedded.simulator": ["simulate"],
-}
-_MODULE_OF = {name: module for module, names in _NAMES_BY_MODULE.items() for name in names}
+lazy from ..sources.enqueue import enqueued, enqueued_async
+lazy from .contracts.report import CellReport, ContractViolated, Report, Verdict
+lazy from .contracts.run import effect_contract
+lazy from .contracts.world import ClaimedEffect, NotShown, World
+lazy from .embedded.checking.script import StateMachineFaulty
+lazy from .embedded.cluster import Cluster
+lazy from .embedded.contexts import effect_context
+lazy from .embedded.draining import Stuck
+lazy from .embedded.machine_check import check_state_machine
+lazy from .embedded.outbox_runner import OutboxRunner
+lazy from .embedded.simulator import simulate
 
-__all__ = sorted(_MODULE_OF)
-
-
-def __getattr__(name: str) -> object:
-    if name not in _MODULE_OF:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    value = globals()[name] = getattr(import_module(_MODULE_OF[name], __name__), name)
-    return value
-
-
-def __dir__() -> list[str]:
-    return list(__all__)
+__all__ = [
+    "CellReport",
+    "ClaimedEffect",
+    "Cluster",
+    "ContractViolated",
+    "NotShown",
+    "OutboxRunner",
+    "Report",
+    "StateMachineFaulty",
+    "Stuck",
+    "Verdict",
+    "World",
+    "check_state_machine",
+    "effect_context",
+    "effect_contract",
+    "enqueued",
+    "enqueued_async",
+    "simulate",
+]

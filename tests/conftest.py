@@ -1,7 +1,5 @@
 """Rules that hold for every test."""
 
-from __future__ import annotations
-
 import fcntl
 import gc
 import importlib

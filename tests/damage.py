@@ -1,7 +1,5 @@
 """Corrupts data by flipping a bit. Overwriting a byte instead might write the value that it already had."""
 
-from __future__ import annotations
-
 
 def flipped(data: bytes, at: int) -> bytes:
     """Return ``data`` with the lowest bit of byte ``at`` flipped. A negative ``at`` counts from the end."""

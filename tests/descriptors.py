@@ -1,7 +1,5 @@
 """Uses up the file descriptors of the test's own process."""
 
-from __future__ import annotations
-
 import os
 import resource
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Configures and starts a real node in the test's process."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
 from pathlib import Path

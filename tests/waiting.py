@@ -1,19 +1,14 @@
 """Polls in real time for a condition that offers no event to wait for."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import time
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
-
-T = TypeVar("T")
 
 INTERVAL_S = 0.02
 
 
-def eventually(look: Callable[[], T | None], *, within_s: float, what: str) -> T:
+def eventually[T](look: Callable[[], T | None], *, within_s: float, what: str) -> T:
     """Poll `look` until it returns a true value, and return that value.
 
     `within_s` only limits how long a failing test takes. On timeout, raises AssertionError with `what` and the last
@@ -29,7 +24,7 @@ def eventually(look: Callable[[], T | None], *, within_s: float, what: str) -> T
         time.sleep(INTERVAL_S)
 
 
-async def eventually_async(
+async def eventually_async[T](
     look: Callable[[], Awaitable[T | None] | T | None],
     *,
     within_s: float = 30,

@@ -3,8 +3,6 @@
 Every delay is fixed, a test sends requests straight to a node, and a failed node stays around to be inspected.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from typing import Any

@@ -4,8 +4,6 @@
 all file descriptors. This module keeps or closes each socket before it accepts the next.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import socket
@@ -156,7 +154,7 @@ class Acceptor:
         for _ in range(_ACCEPTS_PER_TURN):
             try:
                 accepted = listening.accept()[0]
-            except (BlockingIOError, ConnectionAbortedError):
+            except BlockingIOError, ConnectionAbortedError:
                 return
             except OSError as error:
                 # The listening socket stays readable after a failed accept, so without a pause the event loop would

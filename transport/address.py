@@ -5,8 +5,6 @@ own daemon thread, so that it delays neither other lookups nor process exit. ``l
 application's blocking calls in the default executor.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ipaddress
 import socket

@@ -1,7 +1,5 @@
 """Bounded exponential backoff. Jitter keeps nodes that disconnected together from retrying in step."""
 
-from __future__ import annotations
-
 import random
 
 from ..base.backoff import backoff

@@ -3,8 +3,6 @@
 An :class:`asyncio.Protocol` rather than a stream, so that reads need no task and writes no future.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from socket import AF_UNIX

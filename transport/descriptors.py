@@ -4,8 +4,6 @@ POSIX hands out the lowest free descriptor. If no accepted socket may keep one o
 remain for everything else, however many ports and nodes the process has. Nothing needs to be counted.
 """
 
-from __future__ import annotations
-
 import resource
 import sys
 from contextlib import suppress

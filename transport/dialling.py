@@ -1,11 +1,9 @@
 """Outgoing connections of peers and clients: connecting, and the dialling side of the handshake."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from ..base.errors import FencepostError, FrameInvalid, TransportError
 from ..base.forks import withhold
@@ -62,10 +60,7 @@ class OutgoingConnection(FramedConnection):
             self.ready.exception()  # Keeps asyncio from logging the exception if nobody awaits it.
 
 
-C = TypeVar("C", bound=OutgoingConnection)
-
-
-async def dial(
+async def dial[C: OutgoingConnection](
     address: str, make: Callable[[], C], resolver: Resolver, timeout_s: float, credentials: Credentials
 ) -> C:
     """Resolve the name anew, connect and complete the handshake. Raises OSError or FencepostError."""
@@ -89,7 +84,7 @@ async def dial(
     raise failure
 
 
-async def _connect(
+async def _connect[C: OutgoingConnection](
     connection: C,
     layer: ClientLayer | None,
     credentials: Credentials,

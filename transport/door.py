@@ -1,7 +1,5 @@
 """Who may come in without a credential. Every port of a node, a worker or a proxy follows these two rules."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable
 from dataclasses import dataclass

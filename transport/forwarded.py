@@ -4,8 +4,6 @@ The connection is treated like one to the client port: the same gate authenticat
 and it has the same limits. So it takes none of the room that the peer port keeps for Raft.
 """
 
-from __future__ import annotations
-
 from ..base.errors import Busy
 from .descriptors import ceiling
 from .listener import ClientConnection

@@ -3,8 +3,6 @@
 A client gets BUSY when it has too many pending requests, and is disconnected if it stops reading.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import Any, Protocol

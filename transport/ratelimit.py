@@ -1,7 +1,5 @@
 """Rate limiting for log lines that remote connections can trigger."""
 
-from __future__ import annotations
-
 import time
 from typing import Any
 

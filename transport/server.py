@@ -1,7 +1,5 @@
 """What the peer port and the client port share: accepted connections, their handshake and their limits."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Asks Linux which user owns the other end of a TCP connection on this machine. See sock_diag(7)."""
 
-from __future__ import annotations
-
 import errno
 import socket
 import struct

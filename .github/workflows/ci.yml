@@ -18,7 +18,7 @@ jobs:
     timeout-minutes: 185 # .ci/run has its own, shorter limits.
     # .ci/run installs Debian packages, and some tests need root for namespaces and mounts.
     container:
-      image: python:3.11-bookworm
+      image: python:3.15-bookworm
       options: --privileged --init
     steps:
       - uses: actions/checkout@v4

@@ -1,7 +1,5 @@
 """The audit lines: who changed what, and who was denied."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter, defaultdict
 from typing import Any

@@ -1,7 +1,5 @@
 """The one point at which callers are authenticated and authorized, for the client port and HTTP alike."""
 
-from __future__ import annotations
-
 import hmac
 from collections import Counter, defaultdict
 from collections.abc import Callable, Sequence

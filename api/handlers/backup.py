@@ -4,8 +4,6 @@ The capture is a linearizable read, so it holds every acknowledged command. Part
 thread while the node keeps running. Nothing is written to this node's disk, and the log is not compacted.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial

@@ -1,7 +1,5 @@
 """Tells a caller whether payloads fit an effect, so that a bad payload does not use up an operation id."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from ...base.errors import Busy, CommandInvalid, FencepostError

@@ -4,8 +4,6 @@ The client normally follows that request with ``command.cancel_many``. If the cl
 cancels the remaining commands itself. Once none is left, the leader removes the selection from the state.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import islice
 

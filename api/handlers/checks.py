@@ -1,7 +1,5 @@
 """Serves ``command.check``, which checks commands as a submission would, but appends nothing to the log."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass

@@ -1,10 +1,8 @@
 """How an operator's request about one command reaches the log, and gets its reply."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any, ParamSpec, Protocol
+from typing import Any, Protocol
 
 from ...base.errors import FencepostError, NotLeader, OutcomeUnknown
 from ...base.replies import Reply
@@ -16,8 +14,6 @@ from ...raft.node.calls import PendingCall, unknown
 from ...raft.node.loop import RaftLoop
 from ...raft.node.waiters.proposals import ProposalSink
 from ..commands import CommandRequest, Decision
-
-_P = ParamSpec("_P")
 
 Decide = Callable[[CommandRecord | None, int], Decision]
 """Builds the reply once the entry is applied, or raises. It gets the changed command (None if the entry has not changed
@@ -33,7 +29,7 @@ class CommandCall(Protocol):
 
     def fail(self, error: FencepostError) -> None: ...
 
-    def contained(self, step: Callable[_P, None]) -> Callable[_P, None]: ...
+    def contained[**P](self, step: Callable[P, None]) -> Callable[P, None]: ...
 
     def propose(self, command: CommandRecord, entry: OutboxEntry, decide: Decide) -> None:
         """Append the entry, and end the call once it is applied. A call proposes one entry at most."""

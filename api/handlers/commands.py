@@ -4,12 +4,10 @@
 the entry is applied. The reply reports that result.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from msgspec.structs import replace
 
@@ -68,7 +66,6 @@ from ..resources import Claimed, ClaimResource
 from ..sources import FindRows, WaitingRows
 from .command_call import CommandCall, SingleCall, unknown_whether
 
-_R = TypeVar("_R", bound=CommandRequest)
 _FINDINGS = {"done": Ruling.DONE, "failed": Ruling.NOT_DONE}
 
 
@@ -171,7 +168,9 @@ class CommandCalls:
         dismissed = partial(call.answer, Dismissal(request.id, True))
         propose(self.loop, entry, applied=dismissed, failed=lambda: call.fail(unknown()))
 
-    def _alone(self, request: _R, reply: Reply[Decision], rule: Callable[[_R, CommandCall], None], word: str) -> None:
+    def _alone[R: CommandRequest](
+        self, request: R, reply: Reply[Decision], rule: Callable[[R, CommandCall], None], word: str
+    ) -> None:
         call = SingleCall(self.loop, request, reply, word)
         call.contained(rule)(request, call)
 

@@ -1,7 +1,5 @@
 """The calls that create, list and revoke credentials. The caller generates a token and sends only its hash."""
 
-from __future__ import annotations
-
 import re
 
 from ...base.errors import CommandInvalid, NotFound, WrongState

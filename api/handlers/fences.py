@@ -1,7 +1,5 @@
 """The calls that go to a resource's adapter: its fence, the fence's mode, and the fields of its effects."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Mapping
 from functools import partial

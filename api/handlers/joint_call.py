@@ -3,11 +3,9 @@
 Each command is checked as in a request of its own, but many commands share one log entry.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any, ParamSpec
+from typing import Any
 
 from ...base.errors import FencepostError, NotLeader
 from ...base.replies import Reply
@@ -21,8 +19,6 @@ from ...raft.node.waiters.proposals import ProposalSink
 from ..commands import Decision
 from ..many import Decisions, ManyRequest, RedriveMany, Undecided
 from .command_call import CommandCall, Decide, deposed, unknown_whether
-
-_P = ParamSpec("_P")
 
 COMMANDS_PER_ENTRY = 128
 """Applying an entry must be quick, because a node that catches up applies dozens of them before it checks the time."""
@@ -62,7 +58,7 @@ class _Part:
             self.error = request_failure("the call", error) if error else None
             self._whole.note_end(self)
 
-    def contained(self, step: Callable[_P, None]) -> Callable[_P, None]:
+    def contained[**P](self, step: Callable[P, None]) -> Callable[P, None]:
         return contained(self.end, step)
 
     def propose(self, command: CommandRecord, entry: OutboxEntry, decide: Decide) -> None:

@@ -5,8 +5,6 @@ burst of them cannot delay renewals by much. Limits are checked before proposing
 different versions may have different limits.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from ...base.errors import Busy, LeaseLost, TooLarge

@@ -1,7 +1,5 @@
 """Sets a new cluster's feature level, raises it on request, and refuses features that need a higher one."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """``log.entries``: pages of committed entries from this node's log."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

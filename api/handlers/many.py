@@ -1,7 +1,5 @@
 """Operator requests about many commands, such as ``command.begin_cancel`` and ``command.cancel_many``."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from operator import lt

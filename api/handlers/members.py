@@ -4,8 +4,6 @@ A new node joins as a learner, which does not affect the quorum, and is promoted
 §4.2.1). Temporary refusals are retried until the call's deadline.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """``resource.pause`` and ``resource.resume``. A pause is replicated, so it survives failovers and restarts."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """A node's read-only queries."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 A node is ready if all of its checks pass, and a cluster is ready if its leader is.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from ...outbox.status import ResourceActivation

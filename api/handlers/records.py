@@ -1,7 +1,5 @@
 """Serves the methods of a ``Log`` to callers outside its process, within bounds on the node's memory."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """The ``scope.*`` calls, for operators and observers."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable
 from itertools import chain, islice

@@ -3,8 +3,6 @@
 Both first drain running effects, for a bounded time. If a transfer fails, this leader resumes.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass

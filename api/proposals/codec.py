@@ -1,13 +1,11 @@
 """Serialisation of a state machine's proposals and results."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from datetime import datetime
 from functools import cached_property
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Protocol
 
 import msgspec
 
@@ -16,13 +14,11 @@ from ...base.foreign import is_model
 from ...base.values import make_model, plain
 from .fields import Fields
 
-T = TypeVar("T")
-
 _NATIVE = (bytes, bytearray, memoryview, datetime, msgspec.Raw, msgspec.msgpack.Ext)
 """The types that MessagePack stores as they are, and JSON does not."""
 
 
-class Codec(Protocol[T]):
+class Codec[T](Protocol):
     """Encodes values as bytes and decodes them.
 
     The bytes are stored in the log, so later versions must be able to decode them. Equal values should encode to equal
@@ -36,7 +32,7 @@ class Codec(Protocol[T]):
         """The value that :meth:`encode` turned into ``data``."""
 
 
-class MsgpackCodec(Generic[T]):
+class MsgpackCodec[T]:
     """A msgpack codec for builtins, dataclasses, named tuples, typed dicts, msgspec structs and Pydantic models."""
 
     def __init__(self, type_: Any = Any) -> None:
@@ -70,12 +66,12 @@ class MsgpackCodec(Generic[T]):
         return value
 
 
-def decoder_of(codec: Codec[T]) -> Callable[[bytes], T]:
+def decoder_of[T](codec: Codec[T]) -> Callable[[bytes], T]:
     """``codec.decode``, with one call less where that makes no difference."""
     return codec._decoder.decode if isinstance(codec, MsgpackCodec) and type(codec) is MsgpackCodec else codec.decode
 
 
-def decode_on_new_stack(decode: Callable[[bytes], T], data: bytes) -> T:
+def decode_on_new_stack[T](decode: Callable[[bytes], T], data: bytes) -> T:
     """Python counts a value's nesting and the calls under way against one limit. A new thread has the most room."""
     with ThreadPoolExecutor(1, "fencepost-decoding") as thread:
         return thread.submit(decode, data).result()
@@ -87,7 +83,7 @@ def _dump_model(value: object) -> object:
     return plain(value)
 
 
-def checked(codec: Codec[T], value: T, what: str) -> bytes:
+def checked[T](codec: Codec[T], value: T, what: str) -> bytes:
     """Encode ``value`` and check that it decodes, since an undecodable command in the log stops every node.
 
     Raises :class:`CommandInvalid`.
@@ -100,7 +96,7 @@ def checked(codec: Codec[T], value: T, what: str) -> bytes:
     return data
 
 
-def encoded(codec: Codec[T], value: T, what: str) -> bytes:
+def encoded[T](codec: Codec[T], value: T, what: str) -> bytes:
     """Encode ``value`` for a receiver that checks it. Raises :class:`CommandInvalid`."""
     try:
         return codec.encode(value)
@@ -120,7 +116,7 @@ def fields_of(codec: Codec[Any], *, in_models: bool = False) -> Fields | None:
     return fields if fields.exist else None
 
 
-def dropped_fields(codec: Codec[T], data: bytes, value: T, *, in_models: bool = False) -> set[str]:
+def dropped_fields[T](codec: Codec[T], data: bytes, value: T, *, in_models: bool = False) -> set[str]:
     """The fields of ``data`` that were dropped when it was decoded to ``value``."""
     if (fields := fields_of(codec, in_models=in_models)) is None:
         return set()

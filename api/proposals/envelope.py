@@ -11,8 +11,6 @@ A client, or a node that forwards a proposal, may wrap the entry with the comman
 The leader checks the fields and appends only the entry.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 from contextlib import suppress
@@ -179,7 +177,7 @@ def encode_recorded(recorded: Recorded) -> bytes:
 def decode_recorded(data: bytes) -> Recorded | None:
     try:
         return _recorded.decode(data[4:]) if data.startswith(RECORDED_HEAD) else None
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         return None
 
 
@@ -194,7 +192,7 @@ def decode_envelope(data: bytes) -> Envelope | None:
         return None
     try:
         return _envelopes.decode(data[4:])
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         with suppress(msgspec.DecodeError, UnicodeDecodeError):
             return (_resent if is_resent(data) else _deliveries).decode(data[4:])
         return None

@@ -4,8 +4,6 @@ msgspec ignores fields that it does not know. While two versions of a program ru
 therefore apply a different command. A field is named by its path, such as ``items[].fee``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from enum import Enum
@@ -70,7 +68,7 @@ class Fields:
         try:
             return list(self._walk(self.root, msgspec.msgpack.decode(data), ""))
         # Without its type, a dict whose keys are records cannot be decoded. Such a command is not checked.
-        except (TypeError, msgspec.DecodeError, RecursionError):
+        except TypeError, msgspec.DecodeError, RecursionError:
             return []
 
     def _walk(self, kind: types.Type, value: object, path: str) -> Iterator[tuple[str, _Use]]:
@@ -167,7 +165,7 @@ def _fields_of_model(model: Any) -> Iterator[types.Field]:
     for name, field in model.model_fields.items():
         try:
             kind = types.type_info(field.annotation)
-        except (TypeError, ValueError, NameError):  # Pydantic has more types than msgspec, such as unions of models.
+        except TypeError, ValueError, NameError:  # Pydantic has more types than msgspec, such as unions of models.
             kind = types.AnyType()
         default, factory = field.default, field.default_factory or msgspec.NODEFAULT
         if name in defaults and not isinstance(

@@ -1,7 +1,5 @@
 """The errors for a proposal that has reached the log, but has no result."""
 
-from __future__ import annotations
-
 from ...base.errors import (
     CommandInvalid,
     FencepostError,

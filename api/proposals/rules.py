@@ -1,7 +1,5 @@
 """The method with which a client learns how to encode its proposals."""
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 from ...base.principal import SUBMIT

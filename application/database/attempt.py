@@ -1,7 +1,5 @@
 """The transaction around a handler, as a step of its call."""
 
-from __future__ import annotations
-
 import time
 from contextlib import suppress
 from dataclasses import dataclass

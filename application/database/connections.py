@@ -1,7 +1,5 @@
 """Borrows a connection or session from the application's ``connect``, and gives it back as its lender expects."""
 
-from __future__ import annotations
-
 import inspect
 import sys
 import threading
@@ -98,7 +96,7 @@ def _unscoped(stack: AsyncExitStack, made: Any) -> Any:
         return made
     try:
         return made()
-    except (RuntimeError, LookupError):
+    except RuntimeError, LookupError:
         # There is no scope. An around hook may open one for handlers, but no hook surrounds the ledger's own work.
         extension = getattr(made.session_factory, "kw", {}).get("db")
     if not is_instance(extension, "flask_sqlalchemy", "SQLAlchemy"):

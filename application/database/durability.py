@@ -5,8 +5,6 @@ sync that SQLite leaves out is made after the commit. The database's own file is
 it would release all of this process's locks on it.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from pathlib import Path

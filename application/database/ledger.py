@@ -1,12 +1,10 @@
 """A resource's ledger in the application's database, as one process uses it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from ...base.errors import ConfigurationError, FenceError, FencepostError, Outcome, ResourceUnavailable
 from ...base.logs import get_logger
@@ -39,8 +37,7 @@ from .steps import ENDED, UNFINISHED, LedgerSteps
 from .transaction import Transaction, transaction
 from .watch import Watch
 
-T = TypeVar("T")
-_Work = Callable[[Transaction, str], Awaitable[T]]
+type _Work[T] = Callable[[Transaction, str], Awaitable[T]]
 """A function that gets a prepared transaction and the name of its server."""
 
 ROLLBACK_S = 0.5
@@ -134,7 +131,7 @@ class DatabaseLedger:
         rows = await self._read(server, lambda opened, _: opened.run(LedgerSteps.find_missing, successes))
         return judge_successes(successes, rows, cluster, claimed)
 
-    async def _read(self, server: str, work: _Work[T]) -> T:
+    async def _read[T](self, server: str, work: _Work[T]) -> T:
         """Raises only :class:`ResourceUnavailable`. It creates no tables, since a restore may be about to do so."""
         read = partial(self._run, work=work, server=server, reading=True)
         with as_outage():
@@ -148,13 +145,13 @@ class DatabaseLedger:
     async def sight(self, *, watch: bool) -> Sighting:
         return await self._read("", lambda opened, _: sight(self._name, opened, watch=watch))
 
-    async def call(
+    async def call[T](
         self, steps: Callable[..., Steps[T]], *arguments: Any, server: str = "", slot: Slot | None = None
     ) -> T:
         """From the event loop, run steps in a transaction of their own. Raises only :class:`FencepostError`."""
         return await self._call(lambda watch: self._transact(watch, server, steps, *arguments), slot)
 
-    async def _call(self, transact: Callable[[Watch], Coroutine[Any, Any, T]], slot: Slot | None = None) -> T:
+    async def _call[T](self, transact: Callable[[Watch], Coroutine[Any, Any, T]], slot: Slot | None = None) -> T:
         """Run ``transact`` in a slot. The caller may pass one of its own, if no call is using it."""
         if slot is None:
             if (slot := await self._slots.take(SLOT_WAIT_S, first=True)) is None:
@@ -254,12 +251,12 @@ class DatabaseLedger:
         with suppress(Exception):  # The attempt has ended, and nobody waits for this.
             await self._transact(watch, "", LedgerSteps.leave_unfinished, leader, attempt)
 
-    async def _transact(self, watch: Watch, server: str, steps: Callable[..., Steps[T]], *arguments: Any) -> T:
+    async def _transact[T](self, watch: Watch, server: str, steps: Callable[..., Steps[T]], *arguments: Any) -> T:
         if not self._installed:
             await self._install(watch, server)
         return await self._run(watch, lambda opened, _: opened.run(steps, *arguments), server)
 
-    async def _run(self, watch: Watch, work: _Work[T], server: str, *, reading: bool = False) -> T:
+    async def _run[T](self, watch: Watch, work: _Work[T], server: str, *, reading: bool = False) -> T:
         """Run a transaction without a handler. If its connection is discarded before the work begins, take another."""
         while True:
             discards = watch.discards

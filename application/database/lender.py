@@ -1,7 +1,5 @@
 """What all users of one database resource share within a process."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

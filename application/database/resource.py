@@ -1,11 +1,9 @@
 """A database's handlers as a resource of a node."""
 
-from __future__ import annotations
-
-import inspect
 from collections.abc import Iterable, Sequence
 from typing import Any
 
+from ...base.signatures import signature_of
 from ...base.token import FencingToken
 from ...outbox.capabilities import Success
 from ...outbox.resource import Attempt, AttemptOutcome, Fence, Guarantee, QueryStatus, StoredFence
@@ -91,7 +89,7 @@ def check_handler(resource: str, function: Any, others: Iterable[Any], *, has_qu
     """Raise :class:`ConfigurationError` unless ``function`` can be a handler of a database that has ``others``."""
     name = getattr(function, "__name__", function)
     try:
-        inspect.signature(function).bind(None, None, None)
+        signature_of(function).bind(None, None, None)
     except TypeError:
         raise misconfigured(resource, f"{name} must take a context, a payload and a connection") from None
     if has_query:

@@ -5,8 +5,6 @@ statements therefore step out of that role, and back into it. The commit must fi
 deferred triggers run with them. Since scripts return no values, the settings are remembered in the transaction itself.
 """
 
-from __future__ import annotations
-
 from functools import cache
 
 _USER, _ROLE = "session_authorization", "role"

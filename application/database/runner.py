@@ -1,7 +1,5 @@
 """Calls a database's handlers, each in a fenced transaction, in a node or a worker."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 

@@ -1,7 +1,5 @@
 """The statements that create the ledger, for its first use and for the application's migrations."""
 
-from __future__ import annotations
-
 from ...resources.postgres import guard_tables, sharing
 from ...resources.postgres import tables as postgres
 from ...resources.sqlite import guard

@@ -9,8 +9,6 @@ The scripts read no records or lanes, and learn what they need from their writes
 whole page of an index, and of all handlers that run at once only one could commit.
 """
 
-from __future__ import annotations
-
 import re
 import time
 

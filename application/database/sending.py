@@ -1,7 +1,5 @@
 """Sends a script of ``scripts.py`` in one message, on the driver's own connection."""
 
-from __future__ import annotations
-
 import sys
 from typing import Any
 

@@ -6,8 +6,6 @@ to, the ledger commits first, but with an unfinished record, and gets the result
 A failure in between leaves the command in doubt.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import ExitStack
 from dataclasses import dataclass

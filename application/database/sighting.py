@@ -1,7 +1,5 @@
 """Looks for a living cluster through the application's own connection, and writes nothing."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from ...outbox.sighting import Sighting

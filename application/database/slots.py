@@ -4,8 +4,6 @@ A pool may have exactly ``concurrency`` connections, and ``connect`` may return 
 the ledger's own work share the slots and the threads, in all nodes, workers and reloads of one ``Outbox``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor

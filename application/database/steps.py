@@ -8,8 +8,6 @@ and no transaction of a lower token commits after it. On SQLite, the write lock 
 On PostgreSQL, the usual attempt needs none of these steps, but only the two of ``scripts.py``.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Sequence

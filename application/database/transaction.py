@@ -4,13 +4,11 @@ The code is written once, as coroutines. With a blocking driver they never suspe
 an event loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from ...base.errors import ConfigurationError
 from ...base.foreign import is_instance
@@ -28,8 +26,6 @@ from .sending import send
 from .sessions import SessionWatch
 from .steps import UNFINISHED, LedgerSteps
 from .watch import Watch
-
-T = TypeVar("T")
 
 _SQLALCHEMY = ("Session", "Connection", "AsyncSession", "AsyncConnection")
 
@@ -91,11 +87,11 @@ class Transaction:
             raise self.refusal
         return found
 
-    async def run(self, method: Callable[..., Steps[T]], *arguments: Any) -> T:
+    async def run[T](self, method: Callable[..., Steps[T]], *arguments: Any) -> T:
         """Execute the statements of a method of :class:`LedgerSteps`."""
         return await self._execute(lambda _: method(self._steps, *arguments))
 
-    async def _execute(self, work: Work[T]) -> T:
+    async def _execute[T](self, work: Work[T]) -> T:
         return await run_async(self.connection, work) if self._awaits else run(self.connection, work)
 
     async def admit(self, leader: Leader, attempt: Attempt, timeout_s: float, role: str) -> AttemptOutcome | None:

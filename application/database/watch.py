@@ -11,8 +11,6 @@ A thread in libpq cannot be interrupted, and TCP waits for many minutes. So the 
 driver then fails as if the server had disconnected, and every pool knows how to replace such a connection.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import socket

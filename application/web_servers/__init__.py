@@ -7,8 +7,6 @@ No server or framework is imported here unless it is already running. docs/decis
 relies on in each of them.
 """
 
-from __future__ import annotations
-
 from ...base.private_parts import require_parts
 from . import gunicorn, parents, uwsgi
 from .frameworks import is_loaded_for_a_tool, load_django_urls, loading_for_a_tool

@@ -1,7 +1,5 @@
 """Recognises the commands of Django and Flask, and loads the modules that Django would import only later."""
 
-from __future__ import annotations
-
 import sys
 import threading
 import traceback

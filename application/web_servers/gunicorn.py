@@ -4,8 +4,6 @@ The hook is set in each worker, just after the fork. Set in the master, it would
 file that imports the application, and to each reload, which makes a new configuration.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from contextlib import suppress

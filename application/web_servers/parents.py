@@ -4,8 +4,6 @@ Those are the reloaders of Django and Werkzeug, and uvicorn and Hypercorn with w
 a hook for this.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import signal

@@ -1,7 +1,5 @@
 """One call of ``start()``, and what is logged if its node does not run in the calling process."""
 
-from __future__ import annotations
-
 import fcntl
 import inspect
 import os

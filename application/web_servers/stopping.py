@@ -1,7 +1,5 @@
 """Stops the node before its process ends, so that running handlers can finish."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

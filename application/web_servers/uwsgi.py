@@ -1,7 +1,5 @@
 """Moves a start from uWSGI's master to its workers, through ``uwsgi.post_fork_hook``."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

@@ -1,7 +1,5 @@
 """A worker's side of the protocol: checks a call, runs the function that it names, and builds the reply."""
 
-from __future__ import annotations
-
 import socket
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Runs the commands of one call side by side, and starts none that the leader may have given up."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The process of ``fencepost worker``."""
 
-from __future__ import annotations
-
 import importlib
 import os
 import signal

@@ -1,7 +1,5 @@
 """The fields that the options of a bulk run name, and the check that the input has them."""
 
-from __future__ import annotations
-
 import difflib
 import re
 import shlex

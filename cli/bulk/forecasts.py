@@ -3,8 +3,6 @@
 A dry run reports the answers. A real run needs them for ``--replace``, and if its input is a results file.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import ExitStack
 

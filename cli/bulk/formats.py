@@ -1,7 +1,5 @@
 """Splitting bulk input into records, in bounded memory: JSON lines, JSON arrays, indented JSON objects, or CSV."""
 
-from __future__ import annotations
-
 import csv
 import io
 import json
@@ -49,7 +47,7 @@ def records(
     other_fields: Sequence[str] = (),
     allow_sums: bool = False,
     layout: Layout | None = None,
-) -> Generator[Record, None, None]:
+) -> Generator[Record]:
     """Yield each record as soon as it is complete. If the rest is unreadable, the last record carries that error."""
     number, layout = 0, layout or Layout()
     try:

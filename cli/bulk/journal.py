@@ -8,8 +8,6 @@ cluster is ignored. A line of another incarnation, or one that an earlier releas
 with the cluster. The latter stands unless the cluster can refute it, because those releases believed every line.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import json

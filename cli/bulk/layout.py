@@ -1,7 +1,5 @@
 """How the input is written, so that the results file can be written in the same way."""
 
-from __future__ import annotations
-
 import codecs
 from collections.abc import Iterable
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Recognises a spreadsheet's formatted numbers and error values. A target that takes text reports no error."""
 
-from __future__ import annotations
-
 import re
 import unicodedata
 

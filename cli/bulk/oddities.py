@@ -1,7 +1,5 @@
 """Warns of input that is valid but hardly intended. Nothing is changed."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import AsyncIterator, Callable
 from contextlib import suppress

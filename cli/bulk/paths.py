@@ -1,7 +1,5 @@
 """The dotted paths by which options name the fields of a record. A number in a path indexes a list."""
 
-from __future__ import annotations
-
 import unicodedata
 from functools import lru_cache
 from typing import Any

@@ -1,7 +1,5 @@
 """Progress of a bulk submission: a live display on a terminal, a line every few seconds otherwise."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import stat
@@ -64,7 +62,7 @@ async def _on_terminal(render: Renderer, summary: Summary, total: int | None) ->
 def is_regular_file(stream: IO[bytes]) -> bool:
     try:
         return stat.S_ISREG(os.fstat(stream.fileno()).st_mode)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
 
 

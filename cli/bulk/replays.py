@@ -1,7 +1,5 @@
 """Sends a run's commands, and distinguishes its own resends, as after a failover, from replays of earlier runs."""
 
-from __future__ import annotations
-
 from ...client.api import submit_replacement
 from ...outbox.requests import Answer, Wait
 from ...outbox.state.codec import Command, CommandWithMetadata, Replace, encode

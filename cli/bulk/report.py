@@ -1,7 +1,5 @@
 """Prints the problems of a bulk run as they occur, and its summary."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 

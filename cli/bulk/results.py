@@ -4,8 +4,6 @@ Lines end in any order, and one that is stuck may end long after the others. So 
 into a scratch database, which sorts them. The file is written when the run is over, and appears whole.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Converts input records to commands."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import AsyncGenerator, Iterator
@@ -106,7 +104,7 @@ def _metadata(value: Any, paths: tuple[str, ...], is_csv: bool) -> dict[str, str
     return {key: str(each) if type(each) is int else each for key, each in given.items()}
 
 
-async def read_ahead(records: Iterator[Record]) -> AsyncGenerator[list[Record], None]:
+async def read_ahead(records: Iterator[Record]) -> AsyncGenerator[list[Record]]:
     """Iterate without blocking the loop, in batches of the records that have arrived.
 
     A daemon thread reads a bounded amount ahead, so that an idle pipe blocks neither the loop nor the exit.

@@ -4,8 +4,6 @@ The rows of a lane are handed to the client in order, and the client sends those
 strict (client/lanes.py), so that it sends nothing more of a lane after a row has timed out.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """Keeps what a run notes for each line on disk, so that its memory does not grow with the input."""
 
-from __future__ import annotations
-
 import sqlite3
 import tempfile
 from contextlib import ExitStack

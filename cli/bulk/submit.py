@@ -1,7 +1,5 @@
 """``fencepost submit --bulk``: reads the input, submits its commands, and reports the results."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shlex

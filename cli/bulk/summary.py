@@ -1,7 +1,5 @@
 """What has happened to each line of a bulk run, and the counts of the whole run."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import dataclass, field
 from enum import StrEnum

@@ -1,7 +1,5 @@
 """Recognises the rows of totals in a spreadsheet's CSV export, which would otherwise be submitted as commands."""
 
-from __future__ import annotations
-
 import math
 import re
 import unicodedata

@@ -1,7 +1,5 @@
 """What the leader knows about the effect of a bulk run. Each part is optional, since a run works without it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterable
 from dataclasses import dataclass, field, replace

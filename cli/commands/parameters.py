@@ -1,7 +1,5 @@
 """Options and option types that several subcommands share."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any

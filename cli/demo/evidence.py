@@ -1,7 +1,5 @@
 """The files of a finished demo: the payments database, the nodes' logs and the client's journal."""
 
-from __future__ import annotations
-
 import json
 import sqlite3
 from contextlib import closing

@@ -1,7 +1,5 @@
 """The demo's output: the narration, and on a terminal a live view of the cluster."""
 
-from __future__ import annotations
-
 import sys
 import textwrap
 import time

@@ -1,7 +1,5 @@
 """The scenario in which a scope's holder is paused until its lease has expired, and the check of the result."""
 
-from __future__ import annotations
-
 import signal
 import sqlite3
 import subprocess

@@ -1,7 +1,5 @@
 """The demo's client. It records each submission and answer in a journal, for comparison with the database later."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

@@ -1,7 +1,5 @@
 """Decides whether a demo run was correct, using only the files on disk."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass

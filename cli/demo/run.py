@@ -1,7 +1,5 @@
 """Runs one scenario and reports the verdict."""
 
-from __future__ import annotations
-
 import shlex
 import shutil
 import tempfile

@@ -1,7 +1,5 @@
 """The demo's scenarios. Each injects faults while payments continue, and records what the final check must find."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Awaitable, Callable
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The cluster, payments database and client that a scenario acts on."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import aclosing, asynccontextmanager, nullcontext, suppress

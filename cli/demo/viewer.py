@@ -1,7 +1,5 @@
 """``--open``: one address for the status page that keeps working while the demo freezes and kills nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """A process that numbers invoices while it holds a scope. It reports what happens as JSON lines."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import signal

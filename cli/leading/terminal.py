@@ -1,7 +1,5 @@
 """Job control for a child in its own process group, which can use the terminal only from the foreground."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

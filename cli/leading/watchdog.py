@@ -5,8 +5,6 @@ SIGTERM to the groups. SIGKILL follows after the grace period given as its argum
 library.
 """
 
-from __future__ import annotations
-
 import contextlib
 import glob
 import os

@@ -1,9 +1,7 @@
 """``LogClient``: appending, reading, following, cursors and truncation."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator
-from typing import Any, Generic, TypeVar
+from typing import Any
 from uuid import UUID
 
 from ...api.proposals.codec import Codec, MsgpackCodec, checked
@@ -28,8 +26,6 @@ from ..command import id_text
 from .reading import Range, Record, Tail, decoded
 from .sending import Sender
 
-T = TypeVar("T")
-
 _STORED = AppendStatus.APPENDED, AppendStatus.REPLAYED
 
 
@@ -49,7 +45,7 @@ class _Bytes:
 _BYTES: Codec[Any] = _Bytes()
 
 
-class LogClient(Generic[T]):
+class LogClient[T]:
     """The methods of a :class:`Log`. Outside the nodes, :meth:`Client.log` returns an object that has them too.
 
     Each retries through a failover until ``timeout_s``, which is 30 seconds or the client's by default. It then raises
@@ -116,7 +112,7 @@ class LogClient(Generic[T]):
         cursor: str | None = None,
         previous_ns: int = 0,
         timeout_s: Duration | None = None,
-    ) -> AsyncGenerator[Record[T], None]:
+    ) -> AsyncGenerator[Record[T]]:
         """Yield each record once and in order, and wait for new ones, also through outages of any length.
 
         It begins at offset ``start``, or after ``cursor``. Without either, or with a cursor that was never saved, it

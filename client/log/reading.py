@@ -1,10 +1,7 @@
 """Reads a log page by page, and checks that each page continues the one before."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
-from typing import Generic, TypeVar
 
 from msgspec import Struct
 
@@ -13,14 +10,12 @@ from ...api.records import PAGE_RECORDS, ReadRecords, RecordPage, StoredRecord, 
 from ...base.errors import ConfigurationError, LogRewound, RecordsTruncated
 from .sending import PASSING, Sender
 
-T = TypeVar("T")
-
 WAIT_S = 5.0
 """How long a request of ``follow`` waits on the node for a new record."""
 _EPOCH = datetime.fromtimestamp(0, UTC)
 
 
-class Record(Struct, Generic[T], frozen=True):
+class Record[T](Struct, frozen=True):
     """One record of a :class:`Log`."""
 
     offset: int
@@ -84,7 +79,7 @@ class Tail(Range):
                 return records
 
 
-def decoded(records: list[StoredRecord], codec: Codec[T]) -> Iterator[Record[T]]:
+def decoded[T](records: list[StoredRecord], codec: Codec[T]) -> Iterator[Record[T]]:
     for each in records:
         try:
             data = codec.decode(each.data)

@@ -1,7 +1,5 @@
 """Sends the requests of a log until they are answered. Every one of them is safe to repeat."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Awaitable, Callable
@@ -9,7 +7,7 @@ from dataclasses import dataclass, replace
 from itertools import chain, count
 from typing import Any
 
-from ...api.method import R, Timed
+from ...api.method import Timed
 from ...api.records import APPEND_BYTES_MAX, APPEND_RECORDS_MAX, Append, Appended, AppendRecords, AppendStatus
 from ...base.errors import (
     Busy,
@@ -52,7 +50,7 @@ class Sender:
         self._queues: dict[asyncio.AbstractEventLoop, _Queue] = {}
         self._ids = 0, "", count()
 
-    async def ask(self, request: Timed[R], timeout_s: float) -> R:
+    async def ask[R](self, request: Timed[R], timeout_s: float) -> R:
         now = asyncio.get_running_loop().time
         began, deadline, unknown = now(), now() + timeout_s, None
         while True:

@@ -1,9 +1,7 @@
 """``SyncLog``: the methods of a log for :class:`SyncClient`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine, Iterator
-from typing import Any, Generic, TypeVar
+from typing import Any
 from uuid import UUID
 
 from ...api.records import LogInfo
@@ -11,10 +9,8 @@ from ...base.times import Duration
 from .client import LogClient
 from .reading import Record, decoded
 
-T = TypeVar("T")
 
-
-class SyncLog(Generic[T]):
+class SyncLog[T]:
     """:class:`LogClient` without ``await``. Threads may share it, and their appends then share requests."""
 
     def __init__(self, log: LogClient[T], wait_for: Callable[[Coroutine[Any, Any, Any]], Any]) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from typing import TYPE_CHECKING, Any, TypeVar, overload
+from typing import TYPE_CHECKING, Any, overload
 
 from ...api.method import Timed
 from ...api.proposals.codec import Codec
@@ -24,7 +24,6 @@ from .tables import SCHEMA, Change, apply
 if TYPE_CHECKING:
     from ..node import Node
 
-T = TypeVar("T")
 
 TIMEOUT_S = 30.0
 
@@ -37,7 +36,7 @@ class LogMachine(SqliteMachine[Change, Any]):
         return f"Log({self._path})"
 
 
-class Log(LogClient[T]):
+class Log[T](LogClient[T]):
     """A replicated log in the file ``path``, whose records have the offsets 1, 2, 3 and so on (docs/log.md).
 
     Give it to a :class:`Node`. While that runs, the methods of :class:`LogClient` work on any node, and from any event

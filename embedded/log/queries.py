@@ -1,7 +1,5 @@
 """The queries of a ``Log``. Each runs on one view of its tables."""
 
-from __future__ import annotations
-
 from itertools import islice
 from sqlite3 import Connection
 from typing import NamedTuple

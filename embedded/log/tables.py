@@ -3,8 +3,6 @@
 The schema, the proposals and their effects are a stored format, on which all releases must agree (docs/formats.md).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from hashlib import blake2b
 from itertools import chain, islice

@@ -4,8 +4,6 @@ python cron.py n1        one node of three (n1, n2, n3); ticks are recorded in .
 python cron.py check     verify that no tick is duplicated or missing
 """
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 import sys

@@ -6,8 +6,6 @@ python kv.py ask get colour
 python kv.py ask swap colour green blue  only if it is still green
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

@@ -4,8 +4,6 @@ python read_model.py serve n3       instead of `kv.py serve n3`; writes n3.db
 python read_model.py find n3 green  the keys that have this value
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import math

@@ -1,7 +1,5 @@
 """The handler that sends a receipt. The directory `sent` simulates a mail service with idempotency keys."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Send receipts through a cluster:  python shop.py 127.0.0.1:7101[,127.0.0.1:7102…]"""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys
@@ -22,7 +20,7 @@ async def submit(client: Client, command: Command) -> Any:
     """Submit a command and return the handler's result."""
     try:
         answer = await client.submit(command, timeout_s=20.0)
-    except (NoEndpoint, NoLeader, Busy):
+    except NoEndpoint, NoLeader, Busy:
         print(command.operation_id, "was not sent; it is safe to retry")
         raise
     except OutcomeUnknown:

@@ -10,8 +10,6 @@
 * *mixed*: a random subset of the unsynced sectors, truncations and names survives.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from random import Random
 

@@ -1,7 +1,5 @@
 """Recovers a crashed directory on a simulated disk, and crashes it again after every operation of the recovery."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

@@ -4,8 +4,6 @@ The only unacknowledged step that may be on disk is the one that was in progress
 all.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path

@@ -4,8 +4,6 @@ It models a node that leads some terms and follows in others. It appends, commit
 and installs snapshots, compacts the log, and executes commands at a resource.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable
 from random import Random

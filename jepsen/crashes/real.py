@@ -3,8 +3,6 @@
 The workload prints a line that identifies the plan, then one numbered line per acknowledgement.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Executes a plan on the real stores, acknowledging each durable step."""
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 from collections.abc import Callable, Iterator

@@ -5,8 +5,6 @@ Properties check observable behavior (writes, syncs, messages, resource calls, c
 core's own view.
 """
 
-from __future__ import annotations
-
 from .ending import final_scan
 from .properties import Properties, all_properties, properties_of
 from .property import DiskFate, Property, PropertyViolated

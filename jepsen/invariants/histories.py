@@ -1,7 +1,5 @@
 """Converts client jobs and resource calls to histories for ``testing.checkers``."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from collections.abc import Iterable, Mapping

@@ -2,8 +2,6 @@
 own view of the log.
 """
 
-from __future__ import annotations
-
 from copy import copy
 
 from ...raft.core.configuration import Configuration, decode_configuration

@@ -2,8 +2,6 @@
 simulator's true time instead of any node's clock.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from ...base.units import MILLISECOND

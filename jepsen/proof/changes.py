@@ -1,7 +1,5 @@
 """Clients whose proposals make the state machine enqueue and cancel commands."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Processes that compete for scopes, write to a guarded resource and save checkpoints."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 

@@ -1,7 +1,5 @@
 """Injects bit rot into a node's files, but only at places where recovery can tell it from a torn write."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from ...storage.log.records import SECTOR_BYTES, header_at

@@ -5,8 +5,6 @@ forgets early. Below feature level 9 it can then refuse a retry only if its id h
 ids hold none. All properties assume that one id is one command, so none of them can judge the rest of such a run.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from ...base.levels import FORGOTTEN_IDS_LEVEL

@@ -1,7 +1,5 @@
 """Ends a run by healing only a random majority of the voters. The other voters never return."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 

@@ -3,8 +3,6 @@
 Faults are self-contained and select nodes by number or role, so a plan still works with fewer faults or nodes.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """Faults planted in running code: one line of a function is replaced, in place, while a block runs."""
 
-from __future__ import annotations
-
 import inspect
 import sys
 import textwrap

@@ -1,7 +1,5 @@
 """Runs a fault plan again, and reduces a failing plan to a smaller one."""
 
-from __future__ import annotations
-
 import gc
 from contextlib import nullcontext
 

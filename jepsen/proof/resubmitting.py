@@ -1,7 +1,5 @@
 """The end of a run with a late retry: the cluster forgets its commands, and a client submits some of them again."""
 
-from __future__ import annotations
-
 from ...base.levels import FORGOTTEN_IDS_LEVEL
 from ...base.units import SECOND
 from ...outbox.requests import Answer, Wait

@@ -1,7 +1,5 @@
 """One run of a plan: start, faults, healing, a liveness check, light load and the final scan."""
 
-from __future__ import annotations
-
 import re
 import time
 from collections import Counter

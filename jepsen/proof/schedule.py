@@ -4,8 +4,6 @@ Each run uses only a few kinds of fault. With all kinds at once, each would inte
 effect.
 """
 
-from __future__ import annotations
-
 from random import Random
 from types import MappingProxyType
 from typing import Any, NamedTuple

@@ -4,8 +4,6 @@ Faults are removed by delta debugging (Zeller and Hildebrandt, 2002). In between
 nodes, fewer clients and empty initial disks. Each try is a full run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 

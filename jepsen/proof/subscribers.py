@@ -1,7 +1,5 @@
 """A subscriber on every node, which follows the applied commands as ``Node.entries()`` does."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Counts what a run has covered: notable events, and membership changes during a partition."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Detects a callback that never returns, which the limit on events cannot catch."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Builds the simulated world for a plan."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """A cluster of real node processes for the rigs, the tests and the benchmarks."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any

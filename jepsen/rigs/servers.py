@@ -1,7 +1,5 @@
 """Starts the servers behind resources, for fault tests, the test suite and benchmarks."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

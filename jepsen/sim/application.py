@@ -1,7 +1,5 @@
 """The state machine of simulated clusters: the registers, plus the real embedded state machine."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterable, Sequence
 from itertools import chain

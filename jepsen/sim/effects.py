@@ -1,7 +1,5 @@
 """The effects thread of a simulated process, and its clients for the resources."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine, Sequence
 from random import Random
 from typing import Any

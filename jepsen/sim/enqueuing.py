@@ -1,7 +1,5 @@
 """The commands with which the simulated state machine enqueues, and the resource that gives it their endings."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from datetime import timedelta
 

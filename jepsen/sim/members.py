@@ -1,7 +1,5 @@
 """The outcome of a membership change or a leadership transfer."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import StrEnum
 

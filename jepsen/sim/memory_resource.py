@@ -1,7 +1,5 @@
 """A deterministic in-memory resource. It follows the real resources' rules, and records everything it does."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 
 from ...base.errors import FenceError, Outcome, ResourceUnavailable
@@ -186,7 +184,7 @@ class FakeResource:
         """Whether the attempt's effect would succeed. The effect is called, so it must be a pure function."""
         try:
             self._run(self._effects[attempt.effect], attempt)
-        except (Permanent, Retryable):
+        except Permanent, Retryable:
             return False
         return True
 

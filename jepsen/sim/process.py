@@ -1,7 +1,5 @@
 """An operating-system process. Signals affect all its threads; a long callback blocks only its own."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from ...testing.virtual.agenda import Agenda

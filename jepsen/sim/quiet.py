@@ -1,7 +1,5 @@
 """Log capture for simulations."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

@@ -3,8 +3,6 @@
 Entries and results are JSON. A cas returns whether it matched. Unrecognised entries are only counted.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections.abc import Iterable

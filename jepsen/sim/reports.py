@@ -1,7 +1,5 @@
 """What each follow-up reports, in all logs that a run has had."""
 
-from __future__ import annotations
-
 from ...outbox.state.state import FollowUp
 
 

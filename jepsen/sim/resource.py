@@ -12,7 +12,7 @@ from collections.abc import Callable, Coroutine, Mapping, Sequence
 from copy import copy
 from dataclasses import dataclass
 from random import Random
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ...base.errors import FencepostError, ResourceUnavailable
 from ...base.errors import Outcome as OutcomeOf
@@ -27,7 +27,6 @@ from .settings import ResourceSettings
 if TYPE_CHECKING:
     from .observer import Hooks
 
-T = TypeVar("T")
 
 READ_ONLY = frozenset({"fence", "query", "look-up"})
 
@@ -358,7 +357,7 @@ class OutsideResource:
             hook(call)
 
 
-def _run_now(work: Coroutine[Any, Any, T]) -> T:
+def _run_now[T](work: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine that never suspends."""
     try:
         work.send(None)

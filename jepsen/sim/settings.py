@@ -1,7 +1,5 @@
 """Latencies, timeouts and fault probabilities. A latency is its ``min`` plus a uniform share of its ``spread``."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Independent random streams from one seed, so that removing a fault does not change the workload or disk timing."""
 
-from __future__ import annotations
-
 import hashlib
 from random import Random
 

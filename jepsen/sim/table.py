@@ -1,7 +1,5 @@
 """An application's outbox table. The relay runs its real SQL on a database in memory that all nodes share."""
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 import weakref
@@ -10,7 +8,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
 from random import Random
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from ...base.errors import ResourceUnavailable
 from ...base.units import MILLISECOND, SECOND
@@ -18,8 +16,6 @@ from ...outbox.sighting import Sighting
 from ...outbox.state.codec import Command
 from ...sources.sqlite import SCHEMA, SqliteTable
 from ...sources.table import CANCELLATION
-
-T = TypeVar("T")
 
 SOURCE = "shop"
 POLL_S = 0.5
@@ -164,7 +160,7 @@ class Database:
 class _NoThread(ThreadPoolExecutor):
     """Runs each call at once. Virtual time would run on while a real thread waits for the processor."""
 
-    def submit(self, call: Callable[..., T], /, *arguments: Any, **options: Any) -> Future[T]:
+    def submit[T](self, call: Callable[..., T], /, *arguments: Any, **options: Any) -> Future[T]:
         (done := Future[T]()).set_result(call(*arguments, **options))
         return done
 
@@ -179,7 +175,7 @@ class SimTable(SqliteTable):
         self._version_checked = True
         self._server = database.server
 
-    async def _transact(self, work: Callable[[sqlite3.Connection], T], *, write: bool, create: bool = False) -> T:
+    async def _transact[T](self, work: Callable[[sqlite3.Connection], T], *, write: bool, create: bool = False) -> T:
         database = self._database
         await asyncio.sleep(database.delay_s + LATENCY_MAX_S * database.chance.random())
         drawn = database.chance.random()

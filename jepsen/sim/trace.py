@@ -8,8 +8,6 @@ index and term, durable index and commit index. The state is omitted if the step
 changed no role. Other lines show faults, process starts and exits, logged warnings and resource calls.
 """
 
-from __future__ import annotations
-
 import hashlib
 from array import array
 from collections import deque

@@ -4,8 +4,6 @@ Only ``run_for``, ``run_until`` and ``elect`` advance time. Link faults are on `
 ``world.resources[name]``, and disk and clock faults on ``world.hosts[name]``.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, MutableMapping, Sequence
 from contextlib import ExitStack

@@ -4,8 +4,6 @@ A lease can be renewed exactly while it is in the timetable. It leaves the timet
 Otherwise the leader could confirm a renewal that the pending expiry entry would then undo.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

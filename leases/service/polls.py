@@ -1,22 +1,18 @@
 """Long polls: calls that are answered when their subject changes, or after a timeout."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from ...base.errors import Busy, FencepostError
 from ...base.replies import Reply
 from ...raft.node.calls import contained
 from ...raft.node.loop import RaftLoop
 
-K = TypeVar("K")
-
 POLLS_MAX = 10_000
 
 
-class Polls(Generic[K]):
+class Polls[K]:
     def __init__(self, loop: RaftLoop) -> None:
         self._timers = loop.event_loop
         self._waiting: dict[K, dict[Reply[Any], tuple[Callable[[], Any], asyncio.TimerHandle]]] = {}

@@ -1,7 +1,5 @@
 """Confirms that this node still leads before a lease call is answered, by a round of heartbeats or by a commit."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The log entries of the coordination machine: msgpack arrays that begin with a tag."""
 
-from __future__ import annotations
-
 import msgspec
 
 from ...base.errors import UnknownEntry

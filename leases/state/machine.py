@@ -1,7 +1,5 @@
 """The replicated state machine of leases and scopes. It has no clock: expiry is an entry that the leader proposes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from msgspec import Struct

@@ -1,7 +1,5 @@
 """The limits and types that lease holders and the leader share. Their calls are in ``api/leases.py``."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 from enum import StrEnum

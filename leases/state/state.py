@@ -4,8 +4,6 @@ A scope has no record of its own. Its tokens are made from log indexes, which al
 remembered about a scope that is not in use.
 """
 
-from __future__ import annotations
-
 import struct
 from collections import OrderedDict
 from collections.abc import Iterable, Iterator

@@ -1,16 +1,11 @@
 """A schedule for deadlines that are usually postponed before they are reached, such as those of leases."""
 
-from __future__ import annotations
-
 import heapq
-from typing import Generic, TypeVar
-
-K = TypeVar("K")
 
 NEVER = 1 << 63
 
 
-class Timetable(Generic[K]):
+class Timetable[K]:
     """Groups keys by deadline, rounded up to ``step_ns``. Unlike in a heap, moving a key leaves no stale
     item behind.
     """

@@ -1,7 +1,5 @@
 """The fencing token of a scope's holder."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from functools import total_ordering
 

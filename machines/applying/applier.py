@@ -1,13 +1,11 @@
 """What machines in memory and on disk share: decoding, deduplicating and applying proposals."""
 
-from __future__ import annotations
-
 import hashlib
 import struct
 from bisect import bisect_left
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
@@ -52,8 +50,6 @@ from .snapshot_head import Head
 
 _LOG = get_logger("fencepost.embedding")
 
-C = TypeVar("C")
-R = TypeVar("R")
 
 Executed = tuple[int, bytes, str]
 """The :class:`Status` of a command that reached the machine, its encoded result, and an explanation."""
@@ -115,7 +111,7 @@ class Orders(NamedTuple):
     """Whether only the leader runs the program."""
 
 
-class ProposalApplier(Generic[C, R]):
+class ProposalApplier[C, R]:
     """Decodes, deduplicates and applies proposals."""
 
     def __init__(

@@ -1,7 +1,5 @@
 """Runs a batch of entries through a machine. Both hosts do that in the same way."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple

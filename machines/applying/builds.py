@@ -4,8 +4,6 @@ It must be equal on all nodes of one release, so it takes no paths, addresses or
 also leaves out the modules that the program only imports, because those that are loaded differ between processes.
 """
 
-from __future__ import annotations
-
 import inspect
 import sys
 from collections.abc import Callable, Iterator, Mapping

@@ -1,7 +1,5 @@
 """The ids of applied proposals and their first results. This is replicated state."""
 
-from __future__ import annotations
-
 import uuid
 from collections import deque
 from collections.abc import Iterable

@@ -7,8 +7,6 @@ with its change, and forgets the id only when a leader has seen that the outbox 
 A timer is a command of this resource too. Its payload is the machine's command.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import sys

@@ -4,8 +4,6 @@ A committed entry cannot be refused, and an exception would stop every node. So 
 with its error, and becomes a dead letter.
 """
 
-from __future__ import annotations
-
 import reprlib
 from collections.abc import Callable, Mapping
 from datetime import datetime, timedelta

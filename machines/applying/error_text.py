@@ -1,7 +1,5 @@
 """Turns the errors of an application into text that can be stored and sent to a caller."""
 
-from __future__ import annotations
-
 from ...base.errors import ProposalRejected, StorageCorrupt
 from ...base.values import encodable
 

@@ -11,8 +11,6 @@ Where features cannot tell, a proposal is admitted. So nothing is checked beneat
 different forms, nor is a changed scalar type noticed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace

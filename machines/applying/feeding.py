@@ -4,8 +4,6 @@ What a proposal will enqueue is known only once it is applied, and then it is to
 proposals of its kind have enqueued on this node so far. None of this is replicated.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from ...outbox.service.admission import Demand, Fed

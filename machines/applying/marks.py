@@ -4,8 +4,6 @@ It is a stored format. The upper half hashes what the entry has changed, the nex
 lowest bit says whether it has enqueued anything. A hash of 0 is unknown, and agrees with every other.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import takewhile
 from zlib import crc32

@@ -1,7 +1,5 @@
 """What this program's state machine can do: its version, its commands, and what follows an exception."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from functools import cached_property
 from typing import Any, NamedTuple
@@ -57,7 +55,7 @@ class Abilities(msgspec.Struct, frozen=True, omit_defaults=True):
 def decode_abilities(data: bytes) -> Abilities | None:
     try:
         return msgspec.msgpack.decode(data, type=Abilities)
-    except (msgspec.DecodeError, UnicodeError):
+    except msgspec.DecodeError, UnicodeError:
         return None
 
 

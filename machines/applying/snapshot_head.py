@@ -4,8 +4,6 @@ Format 2 adds the machine's version, its endings and what a machine on disk need
 a machine in memory has rejected or abandoned, and the newest forgotten index. Each is written only if it is needed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """A *trial* runs proposals on the leader, rolls them back, and gives their entries (docs/contributing/machines.md)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 

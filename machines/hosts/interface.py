@@ -1,10 +1,8 @@
 """The one interface behind which the application's machine runs."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any, NamedTuple, Protocol, TypeVar
+from typing import Any, NamedTuple, Protocol
 
 from ...api.status import Check
 from ...base.errors import StorageError
@@ -23,7 +21,6 @@ from ..applying.batches import Batch, Job
 from ..applying.snapshot_head import Position
 from ..applying.trials import Trial, Tried
 
-T = TypeVar("T")
 _EMBEDDED = int(EntryKind.EMBEDDED)
 
 Answer = tuple[Any, int, BaseException | None]
@@ -50,7 +47,7 @@ class Site(NamedTuple):
     snapshots: FileSnapshotStore
     make_runner: Callable[[str], BlockingRunner]
 
-    def read_snapshot(self, snapshot: Snapshot, read: Callable[[Iterator[bytes]], T]) -> T:
+    def read_snapshot[T](self, snapshot: Snapshot, read: Callable[[Iterator[bytes]], T]) -> T:
         """Pass the machine's chunks to ``read``. This blocks. Raises :class:`NotFound` if the snapshot is deleted."""
         readers: dict[int, Any] = dict.fromkeys(map(int, EntryKind), skip) | {_EMBEDDED: read}
         found: T = decode_snapshot(self.snapshots.body(snapshot), readers, readers.keys() - {_EMBEDDED})[_EMBEDDED]

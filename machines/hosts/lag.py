@@ -1,7 +1,5 @@
 """Notices a machine on disk that hangs or cannot keep up. Raft does not, because the node's loop still runs."""
 
-from __future__ import annotations
-
 from collections import deque
 
 from ...api.findings import LAGS

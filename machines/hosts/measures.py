@@ -1,7 +1,5 @@
 """What a node counts about its machine, for the metrics. Proposals are counted by the batch."""
 
-from __future__ import annotations
-
 from ...base.measures import EFFECT_BOUNDS_S, Seconds
 from ...base.units import SECOND
 from ..applying.batches import Batch

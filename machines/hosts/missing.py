@@ -4,8 +4,6 @@ Such a node stops before it applies the application's first command, so it never
 command, nodes with and without the machine work together, which lets a running cluster gain one by a rolling restart.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from itertools import chain
 

@@ -3,8 +3,6 @@
 It also decides the machine's condition, from what the host and its ``Clearance`` report.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence

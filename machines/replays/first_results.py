@@ -3,8 +3,6 @@
 It is not synced, and nothing depends on it. An entry whose record is lost is simply not compared.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path

@@ -4,8 +4,6 @@ Different bytes are not enough. A release may add a field or reword a rejection,
 and its own order of a set.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from typing import Any

@@ -1,7 +1,5 @@
 """Hands the results of applied proposals to ``FirstResults``, and reports what that has found."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from itertools import chain, starmap

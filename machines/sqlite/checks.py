@@ -1,7 +1,5 @@
 """Checks and repairs for a file of unknown origin: a copy, or one that another release or SQLite has written."""
 
-from __future__ import annotations
-
 import sqlite3
 
 from ...base.errors import ConfigurationError

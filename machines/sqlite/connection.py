@@ -4,8 +4,6 @@ It keeps the transaction out of the application's hands, and lets no state of th
 against mistakes, and is not a sandbox.
 """
 
-from __future__ import annotations
-
 import sqlite3
 import weakref
 from collections.abc import Callable

@@ -8,8 +8,6 @@ if it has no parent. A deleted row takes one away if it has none, but SQLite loo
 counter is not zero. The parent's collation shows whether SQLite looks, and decides what it finds.
 """
 
-from __future__ import annotations
-
 import sqlite3
 
 from .connection import OWN_PREFIX, Connection

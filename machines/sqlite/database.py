@@ -1,7 +1,5 @@
 """An open database: its writer, its readers, its write-ahead log (WAL) and its checksums."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sqlite3

@@ -4,8 +4,6 @@ Temporary triggers note the rows in doubt, so that the check costs as much as th
 changes, above all a row that REPLACE deletes. SQLite's own counter shows those, and only then are whole tables read.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterator
 

@@ -5,8 +5,6 @@ transaction. This is for a proposal, which shares its transaction with others, a
 keys on.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import NamedTuple

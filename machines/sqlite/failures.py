@@ -1,7 +1,5 @@
 """Tells the failures of this node's disk from errors that every node has."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterator
 from contextlib import contextmanager

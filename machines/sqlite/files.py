@@ -1,7 +1,5 @@
 """The files of a database: whose they are, what lies beside them, and how they are replaced atomically."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Iterator
 from contextlib import closing, contextmanager, suppress

@@ -1,7 +1,5 @@
 """A copy of the state arrives in ``PATH-arriving``, and waits as ``PATH-copy`` to replace the database (``Inbox``)."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from contextlib import closing, suppress

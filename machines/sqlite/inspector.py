@@ -1,7 +1,5 @@
 """Decides when an open database is verified, and how far (docs/contributing/machines.md)."""
 
-from __future__ import annotations
-
 import math
 import os
 import sqlite3

@@ -1,7 +1,5 @@
 """Ends a query from another thread, and takes the file away from one that does not return."""
 
-from __future__ import annotations
-
 import inspect
 import sqlite3
 import sys

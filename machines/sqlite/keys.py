@@ -1,7 +1,5 @@
 """The foreign keys of a database, and the SQL that finds the rows which violate one."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass

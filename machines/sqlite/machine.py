@@ -1,7 +1,5 @@
 """``SqliteMachine``: the application's schema and ``apply``, as a machine on disk."""
 
-from __future__ import annotations
-
 import hashlib
 import inspect
 import os
@@ -9,9 +7,10 @@ import sqlite3
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, suppress
 from pathlib import Path
-from typing import Literal, TypeVar
+from typing import Literal
 
 from ...base.errors import ConfigurationError, ProposalRejected, StateMismatch, StorageCorrupt, StorageError
+from ...base.signatures import signature_of
 from ...storage.shortage import patiently, shortage_behind
 from ..applying.applier import BatchLost
 from ..applying.program import RULES_VERSION
@@ -33,8 +32,6 @@ from .statements import check_syntax, checked_verb, fingerprint, split
 from .writer import REJECTING, Writer
 from .written import MODULUS
 
-C = TypeVar("C")
-R = TypeVar("R")
 _Step = str | Callable[[sqlite3.Connection, ApplyContext], object]
 
 OWN_TABLES = (
@@ -54,7 +51,7 @@ import stores that text's fingerprint under this number."""
 _REWORDED = f"SELECT fingerprint FROM _fencepost_versions WHERE version = {REWORDED_VERSION} -- internal"
 
 
-class SqliteMachine(DiskStateMachine[C, R], Engine):
+class SqliteMachine[C, R](DiskStateMachine[C, R], Engine):
     """A replicated SQLite database at ``path``. Each node has its own file, and nothing else may write to it.
 
     ``schema`` is the SQL that creates version 1. To change it later, append to ``migrations``, either SQL or a function
@@ -468,7 +465,7 @@ def _check_function(name: str, function: Callable[..., object], *parameters: str
     if inspect.iscoroutinefunction(function) or inspect.isgeneratorfunction(function):
         raise ConfigurationError(f"the {name} of a SqliteMachine is async or a generator", next_step=remedy)
     try:
-        inspect.signature(function, follow_wrapped=False).bind(*parameters)
+        signature_of(function, follow_wrapped=False).bind(*parameters)
     except TypeError as error:
         raise ConfigurationError(f"the {name} of a SqliteMachine does not fit: {error}", next_step=remedy) from None
     except ValueError:  # A compiled function may have no signature.

@@ -4,8 +4,6 @@ A rebuild renumbers rowids and keys, so a violation counts by its key and its va
 transaction, so a reader still sees the state from before it.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator
 from contextlib import AbstractContextManager

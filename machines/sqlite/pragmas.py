@@ -1,7 +1,5 @@
 """The pragmas that change results, and so belong to the program. The file stores those that it has stated."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable, Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """Records the SQL that one proposal writes on the leader, and replays it (docs/reference/apply-on-leader.md)."""
 
-from __future__ import annotations
-
 import re
 import sqlite3
 from collections.abc import Iterable, Iterator
@@ -135,7 +133,7 @@ def _can_be_stored(sql: str, values: Any) -> bool:
         return False
     try:
         _encode((sql, values))
-    except (TypeError, ValueError, OverflowError):
+    except TypeError, ValueError, OverflowError:
         return False
     return _PLAIN.issuperset(map(type, values.values() if isinstance(values, dict) else values))
 
@@ -186,7 +184,7 @@ def replay(db: Writer, script: Script) -> None:
         try:
             if (cursor := db.execute(sql, values)).description is not None:
                 cursor.fetchall()
-        except (StorageError, MemoryError):
+        except StorageError, MemoryError:
             raise
         except Exception as error:
             if shortage_behind(error):

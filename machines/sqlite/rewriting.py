@@ -1,7 +1,5 @@
 """Writes a database anew, with the same rows and rowids, and without free pages or remains of deleted rows."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sqlite3

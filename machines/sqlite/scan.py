@@ -4,8 +4,6 @@ SQLite turns a slice into one string. Python gives up the GIL for each value tha
 it would wait milliseconds to get it back each time.
 """
 
-from __future__ import annotations
-
 import hashlib
 import sqlite3
 from bisect import bisect_left
@@ -231,7 +229,7 @@ class _Rows:
         [(rowid,)] = self._select(self._key[0][0], position, 1)
         try:
             return sqlite3.Connection.blobopen(self._db, self._table.name, column, rowid, readonly=True)
-        except (sqlite3.OperationalError, OverflowError) as error:  # Early releases of Python 3.11 take only 32 bits.
+        except sqlite3.OperationalError as error:
             if is_local(error):
                 raise
             return None

@@ -3,8 +3,6 @@
 None of this changes a row or a rowid, so each node does it when it likes.
 """
 
-from __future__ import annotations
-
 import sqlite3
 import struct
 from collections.abc import Iterable, Iterator

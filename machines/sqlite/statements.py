@@ -1,7 +1,5 @@
 """What the text of the application's SQL says: where its statements end, and whether they may run."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 import sqlite3

@@ -8,8 +8,6 @@ Another program can make a checkpoint too, and a crash can come between a checkp
 therefore have a *label*, which says for which state of the main file they are. With another label they are discarded.
 """
 
-from __future__ import annotations
-
 import os
 import sqlite3
 import struct

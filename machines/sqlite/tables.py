@@ -1,7 +1,5 @@
 """The tables whose rows replicas compare, described in terms that are the same in every version of SQLite."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from .connection import OWN_PREFIX, Connection

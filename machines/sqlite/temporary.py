@@ -6,8 +6,6 @@ directory for the whole process, so it is changed only while a database is open.
 leaves none behind.
 """
 
-from __future__ import annotations
-
 import os
 import sqlite3
 import threading

@@ -5,8 +5,6 @@ So once a command has used the time, temporary triggers compute these expression
 with date functions that refuse the word.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Collection, Iterator, Sequence

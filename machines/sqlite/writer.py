@@ -1,12 +1,10 @@
 """The one connection that writes. What a statement does there must depend only on the state and the entry."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NoReturn
 
 from ..applying.program import RULES_VERSION
 from ..protocols import ApplyContext
@@ -20,8 +18,6 @@ from .statements import INSPECTING_PRAGMAS, MIGRATION_PRAGMAS, checked_verb, has
 from .tables import INTERNAL, quoted
 from .temporary import TEMPORARY
 from .written import Written
-
-T = TypeVar("T")
 
 REJECTING = (sqlite3.IntegrityError, sqlite3.DataError, sqlite3.NotSupportedError)
 """These errors reject a proposal. They are its answer, and not a failure of the program."""
@@ -169,7 +165,7 @@ class Writer(Connection):
         if self.in_transaction:
             self._control("ROLLBACK")
 
-    def lend(self, context: ApplyContext, function: Callable[..., T], arguments: tuple[Any, ...]) -> T:
+    def lend[T](self, context: ApplyContext, function: Callable[..., T], arguments: tuple[Any, ...]) -> T:
         """Call ``function(*arguments)`` in the batch, and undo its changes if it raises."""
         functions = self._functions
         self.row_sum, self.refusal, self.fault, self._met_high_rowid = 0, None, None, False

@@ -7,8 +7,6 @@ An insert and an update count alike, so that REPLACE can be reworded as an upser
 that its values need not be read. Only a scan covers virtual tables, and the rows that FAIL keeps of a failed statement.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """Every node's side of the verdicts: it votes, and compares its outcomes with the cluster's."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 

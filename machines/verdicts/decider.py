@@ -1,7 +1,5 @@
 """The leader's side of the votes: it gathers the reports, asks ``decide``, and announces and records the verdicts."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from itertools import islice
 

@@ -1,7 +1,5 @@
 """While the replicas are split, finds out how they differ, so that an operator can choose among them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from zlib import crc32
 

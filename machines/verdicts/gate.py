@@ -5,8 +5,6 @@ connected and has it. A member that connects without a kind or field takes it aw
 so that it holds while that member is down.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

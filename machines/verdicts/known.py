@@ -4,8 +4,6 @@ They come from the leader's announcements and from the log's records. A machine 
 a bounded number is kept in memory. The later records are read from the log again once the machine comes near them.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """Reads the verdicts in a node's log ahead of applying, because a verdict follows the entry that it is about."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator
 

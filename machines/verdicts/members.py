@@ -1,7 +1,5 @@
 """What the members' programs can do, according to their latest handshakes, and sending to them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from ...raft.node.loop import RaftLoop

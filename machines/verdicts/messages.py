@@ -3,8 +3,6 @@
 Releases since 0.7.0 read these messages, so the order of the encoded fields must not change.
 """
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from ...raft.core.messages import MachineMessage

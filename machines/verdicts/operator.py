@@ -1,7 +1,5 @@
 """The methods ``machine.*``. They use the lookahead, and so they work on a leader whose own machine applies nothing."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial

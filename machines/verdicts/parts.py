@@ -1,7 +1,5 @@
 """What all parts of the verdicts work with."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from ...raft.node.loop import RaftLoop

@@ -1,7 +1,5 @@
 """Appends the leader's verdicts, one proposal at a time."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Lets the voters that have given way vote together again, if no majority exists without them."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from ...raft.node.loop import RaftLoop

@@ -1,7 +1,5 @@
 """What a node does once its state is known not to be the cluster's: it serves nothing, and takes a copy."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from ...base.logs import get_logger

@@ -1,7 +1,5 @@
 """The leader makes the nodes compare all rows, a slice at a time (docs/contributing/machines.md)."""
 
-from __future__ import annotations
-
 from ...base.units import MILLISECOND, SECOND
 from ...raft.core.events import RoleChange
 from ...raft.node.apply.verdicts import Scan, Scanned

@@ -1,7 +1,5 @@
 """Every proposal passes the sequencer on its way into the log. With ``apply_on="leader"``, it has a trial there."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -12,8 +12,6 @@ voter's log up to date, and then hands over.
 A node that only lags reports that too. As the leader, it hands over to a voter that does not lag.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import partial
 

@@ -1,7 +1,5 @@
 """What a node stores about its own state, in the file ``machine`` of its data directory."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

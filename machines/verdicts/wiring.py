@@ -1,7 +1,5 @@
 """Puts the parts together that decide about one node's machine."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
 

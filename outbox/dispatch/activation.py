@@ -3,8 +3,6 @@
 FOLLOWER -> ELECTED -> RECOVERING -> FENCING -> RECONCILING -> ACTIVE -> DRAINING -> REVOKED
 """
 
-from __future__ import annotations
-
 from enum import StrEnum
 
 from ..state.codec import StageSeconds

@@ -1,7 +1,5 @@
 """A leader's permission to use resources, which is valid for one term (docs/lifecycle.md)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TypeGuard
 

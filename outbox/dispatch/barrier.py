@@ -9,8 +9,6 @@ have already been told about. If it acted on that state, it could execute a comm
 A leader that has lost its majority right after the election never passes the barrier, and so it claims no resource.
 """
 
-from __future__ import annotations
-
 
 class NoOpBarrier:
     """Belongs to one term of leadership. Once it is passed, it stays so."""

@@ -1,7 +1,5 @@
 """The state that outlives a term of leadership: the node's ports, and each resource's definition and counters."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field

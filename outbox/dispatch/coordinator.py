@@ -1,7 +1,5 @@
 """Activates a node's resources while it leads: holds one :class:`Tenure` per term of leadership."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any

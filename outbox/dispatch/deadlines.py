@@ -3,8 +3,6 @@
 The replicated state only sees time through entries, so an idle leader has to append one when something is due.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Iterable
 

@@ -1,7 +1,5 @@
 """Everything that a node is told about one resource, whether by a file, a program or the simulation."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 

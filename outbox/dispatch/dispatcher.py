@@ -15,8 +15,6 @@ Everything here runs on the node's loop, except the call itself, which runs on t
 resource's own thread.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
@@ -321,7 +319,7 @@ class Dispatcher:
                     return await execute_with_spans(resource, authority.token, authority.holder, batch.attempts)
                 answer = await resource.execute(authority.token, authority.holder, batch.attempts)
                 return checked(resource.name, answer, len(batch.attempts))
-            except (FenceError, ResourceUnavailable, OSError):
+            except FenceError, ResourceUnavailable, OSError:
                 raise
             except Exception as error:
                 outcome = await diagnose(resource, batch.attempts, error)

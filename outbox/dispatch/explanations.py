@@ -1,7 +1,5 @@
 """Tells an operator why a command waits, and what a pause puts at risk. Every scan here is bounded."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import islice
 

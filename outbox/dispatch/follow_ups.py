@@ -3,8 +3,6 @@
 What a state machine has enqueued waits in the same queue.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from ...base.token import FencingToken

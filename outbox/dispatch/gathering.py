@@ -9,8 +9,6 @@ This only delays. No command is dispatched before a call is free for it, so no m
 than without the wait.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 
 from .calls.batch import Batch

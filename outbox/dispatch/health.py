@@ -1,7 +1,5 @@
 """Counts the recent calls of a resource or source, and keeps the health that its findings give it."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Resolves commands in doubt by querying their resource."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass

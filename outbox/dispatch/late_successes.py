@@ -4,8 +4,6 @@ At a naked resource, this process may be the only one that knows of such a succe
 so a deposed one keeps its successes until it leads again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from typing import NamedTuple

@@ -13,12 +13,10 @@ sample. If any is missing, a check runs that goes back at least to the previous 
 late with an answer, and more than a page has succeeded since.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Generator, Iterator
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from ...base.logs import get_logger
 from ...base.units import SECOND
@@ -44,8 +42,7 @@ SAMPLE_NS = SECOND
 IDLE_SAMPLE_NS = 60 * SECOND
 SOURCE_POLL_NS = 2_000_000
 
-_T = TypeVar("_T")
-_Steps = Generator[Callable[[Callable[..., None]], object], Any, _T]
+type _Steps[T] = Generator[Callable[[Callable[..., None]], object], Any, T]
 """Yields functions that start some work. Each is given a callback, which continues the generator with the result."""
 
 

@@ -1,7 +1,5 @@
 """Reports how close a resource is to its limits on unfinished commands. ``outbox.service.admission`` enforces them."""
 
-from __future__ import annotations
-
 from ...base.logs import get_logger
 from ..state.backlog import Backlog
 from ..state.backlog_limits import LIMITS_IN_ALL, Limits

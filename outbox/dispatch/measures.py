@@ -1,7 +1,5 @@
 """Per-resource effect counters since the node started."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

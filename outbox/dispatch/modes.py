@@ -1,7 +1,5 @@
 """The mode of a resource's fence, as status shows it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from msgspec import convert

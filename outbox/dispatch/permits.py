@@ -1,7 +1,5 @@
 """What the dispatcher asks before it opens a resource."""
 
-from __future__ import annotations
-
 from ..resource import Resource
 from ..status import Cause
 

@@ -1,7 +1,5 @@
 """Retry, dispatch and activation policies, and the verdict that the leader records for each attempt."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum

@@ -1,7 +1,5 @@
 """Feeds applied entries to each :class:`ResourceProgress`, and searches its commands without stalling the loop."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator
 from heapq import nlargest

@@ -1,15 +1,11 @@
 """The part of the node's loop that this package uses, and a helper that appends the leader's own entries."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Any, ParamSpec, Protocol
+from typing import Any, Protocol
 
 from ...raft.core.entry import Entry, EntryKind
 from ..state.codec import OutboxEntry, encode
-
-_P = ParamSpec("_P")
 
 
 class NodeLoop(Protocol):
@@ -47,7 +43,7 @@ class NodeLoop(Protocol):
     def time_uncertainty_ns(self) -> int:
         """How far cluster time may lag behind real time because the clocks disagree."""
 
-    def guarded(self, callback: Callable[_P, None]) -> Callable[_P, None]:
+    def guarded[**P](self, callback: Callable[P, None]) -> Callable[P, None]:
         """Wrap a callback so that an exception stops the node."""
 
 

@@ -4,8 +4,6 @@ A command that the cluster remembers may be attempted again, so its row stays un
 for as long afterwards as a restore may bring it back.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

@@ -12,8 +12,6 @@ A client's command may have been replaced in the lost time, and its replacement 
 has that id, the command fails as a replaced one, and is not executed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from ...base.token import FIRST_INCARNATION, FencingToken

@@ -8,8 +8,6 @@ At that point the replicated state describes each command completely, and the ne
 An attempt that timed out may still reach the target afterwards. That is no different from any retry within a term.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import partial
 

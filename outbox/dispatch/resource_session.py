@@ -1,7 +1,5 @@
 """One resource during one term of leadership: claims its fence, activates it, and claims again after an outage."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection
 from functools import partial

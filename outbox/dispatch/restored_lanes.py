@@ -8,8 +8,6 @@ itself, was *passed*. It is not executed, but goes in doubt.
 Nothing here is replicated. The commands behind a passed one wait for it, so the next leader finds the same evidence.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from dataclasses import dataclass
 from functools import partial

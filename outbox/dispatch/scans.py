@@ -1,7 +1,5 @@
 """Visits many commands over several turns of the node's loop, because a new leader may inherit millions."""
 
-from __future__ import annotations
-
 import heapq
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator

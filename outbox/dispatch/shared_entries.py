@@ -5,18 +5,13 @@ entry for every command, and every node pays for each entry. Rows are judged one
 sharing changes nothing else.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import Generic, TypeVar
 
 from ..state.codec import OutboxEntry
 from .calls.batch import Batch
 from .gathering import Gathering
 from .proposing import NodeLoop, propose
-
-Row = TypeVar("Row")
 
 ROWS_COLLECTED_MAX = 64
 """Collected rows are proposed as soon as there are this many.
@@ -25,7 +20,7 @@ Applying an entry runs the callbacks of all its rows in one step, which must not
 """
 
 
-class SharedEntries(Generic[Row]):
+class SharedEntries[Row]:
     """Collects the rows of several batches, and proposes them as one log entry on :meth:`flush`.
 
     For each batch, ``applied`` is called if its entry is applied, and ``failed`` otherwise.

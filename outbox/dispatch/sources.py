@@ -1,7 +1,5 @@
 """The one interface between the dispatcher and the sources. An import contract enforces it."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Protocol
 

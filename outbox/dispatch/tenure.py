@@ -1,7 +1,5 @@
 """One term of leadership: passes the no-op barrier, activates every resource, and feeds their queues."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

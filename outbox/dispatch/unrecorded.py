@@ -3,8 +3,6 @@
 A leader proposes these entries before any claim, expiry or cancellation of its term, so they are applied first.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Callable
 from functools import partial

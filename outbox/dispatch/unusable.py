@@ -5,8 +5,6 @@ missing, or its handler cannot be imported. The resource stays active, and the e
 corrected definition arrives with a reload. A corrected target is found by opening the resource again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

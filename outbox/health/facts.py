@@ -1,7 +1,5 @@
 """What the parts of a node observe. They draw no conclusions; :func:`~.findings.assess` does."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple

@@ -4,8 +4,6 @@ Health is evidence of progress: due work that has not advanced for ``stall_after
 known causes only report sooner, and say more.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator
 from functools import partial

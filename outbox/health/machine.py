@@ -1,7 +1,5 @@
 """The findings about the application's machine, from what the log records of it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 

@@ -4,8 +4,6 @@ None of them stops work yet, so none fails the plain check. Some conditions are 
 release. These are notices at first, and wait for a person once they have lasted for ``stall_after``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 

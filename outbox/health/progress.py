@@ -12,8 +12,6 @@ All times come from log entries, which every node applies, and applies again aft
 arrives at the same result as the old one. The exception is a node that has loaded a snapshot: see :class:`WaitSearch`.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field

@@ -7,8 +7,6 @@ for later cannot keep out what could run now. A second limit on their sum bounds
 its kind when the scheduled command ahead of it ends.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence

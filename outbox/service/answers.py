@@ -1,7 +1,5 @@
 """Answers submissions once their entries are applied or their commands end."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any, Protocol
 from weakref import WeakSet

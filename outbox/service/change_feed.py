@@ -1,7 +1,5 @@
 """Tells the components that follow commands what each batch of applied entries changed."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

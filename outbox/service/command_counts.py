@@ -1,7 +1,5 @@
 """Counters of the commands that a node has applied since it started."""
 
-from __future__ import annotations
-
 from itertools import groupby
 from operator import attrgetter
 

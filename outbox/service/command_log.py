@@ -3,8 +3,6 @@
 The node that leads when the outcome is applied writes it, so around a failover a line may be missing or repeated.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from enum import StrEnum
 from typing import Any

@@ -1,7 +1,5 @@
 """A node's recent local events, kept in memory. Elections and activations are in the replicated state instead."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any

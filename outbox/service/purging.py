@@ -6,8 +6,6 @@ files can still hold forgotten commands: snapshots from before the purge, and lo
 So nothing has to be remembered over a restart, and a step that could not be taken is simply tried again.
 """
 
-from __future__ import annotations
-
 from functools import partial
 
 from ...base.logs import get_logger

@@ -5,8 +5,6 @@ interval, a million of them would keep the node busy with snapshots and slow dow
 same holds for a large state of an embedded machine.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from ...base.units import SECOND

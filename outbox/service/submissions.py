@@ -1,7 +1,5 @@
 """Handles the submissions of commands. A frame of them becomes one batch of entries."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from weakref import WeakKeyDictionary
 

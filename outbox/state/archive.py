@@ -13,13 +13,10 @@ Two rules must always hold:
   node stops instead (see ``Archive.failure``).
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterator
 from itertools import groupby, islice, takewhile
 from struct import Struct
-from typing import TypeVar
 
 import google_crc32c
 from msgspec import Raw
@@ -36,8 +33,6 @@ _BUCKET_MASK = (1 << 17) - 1
 _KEY = Struct("<q").pack
 _RECORD = Struct("<qI")
 """The hash of an id and the number of its block. Hashes differ between processes and are never stored."""
-
-_T = TypeVar("_T")
 
 
 class Archive:
@@ -195,7 +190,7 @@ class Archive:
     def _head(self, number: int) -> tuple[Head, list[Run]]:
         return self._cached(self._heads, number, lambda block: _spread(block.head()))
 
-    def _cached(self, cache: dict[int, _T], number: int, read: Callable[[Block], _T]) -> _T:
+    def _cached[T](self, cache: dict[int, T], number: int, read: Callable[[Block], T]) -> T:
         if number not in cache:
             self.read_cost += 100 + self.blocks[number].size // 1024
         try:

@@ -3,8 +3,6 @@
 They are derived from the commands, and rebuilt when a snapshot is loaded.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterable
 from dataclasses import dataclass, field

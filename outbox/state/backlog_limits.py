@@ -1,7 +1,5 @@
 """The limits on a resource's unfinished commands. Both the settings code and the node use this definition."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 LIMITS_IN_ALL = 2

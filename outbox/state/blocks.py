@@ -4,8 +4,6 @@ The head has what lookups, counts and retention need; the body has payloads and 
 the head can be read alone. Blocks enter the state digest: a change to these bytes needs a new feature level.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import accumulate, groupby
 from operator import attrgetter

@@ -1,9 +1,6 @@
 """Helpers for changing a command. They also update the counts, tables, digest and any snapshot in progress."""
 
-from __future__ import annotations
-
 from collections import deque
-from typing import TypeVar
 
 from ...base.levels import FAILED_FOLLOW_UPS_LEVEL, FIRST_ENDING_LEVEL
 from ...base.token import FencingToken
@@ -23,7 +20,6 @@ FENCED = "fenced"
 """The value of ``Guarantee.FENCED``. After a claim, such a resource refuses earlier leaders' attempts."""
 
 _DEAD, _FAILED = CommandState.DEAD, CommandState.FAILED
-_R = TypeVar("_R", ActivationRecord, ElectionRecord)
 
 
 def is_current(state: OutboxState, entry: Entry, resource: str, token: FencingToken) -> bool:
@@ -37,7 +33,7 @@ def is_current(state: OutboxState, entry: Entry, resource: str, token: FencingTo
     return active is None or token >= active.token
 
 
-def remember(state: OutboxState, records: deque[_R], record: _R) -> None:
+def remember[R: (ActivationRecord, ElectionRecord)](state: OutboxState, records: deque[R], record: R) -> None:
     hash_sum = state.hash_sum + record_hash(record)
     if len(records) == records.maxlen:
         hash_sum -= record_hash(records[0])

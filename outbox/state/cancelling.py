@@ -4,8 +4,6 @@ Cancelling a large selection takes many entries, because applying one entry must
 records the selection. No leader starts one of its commands from then on, and any leader can finish the cancellation.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 
 from ...raft.core.entry import Entry

@@ -5,8 +5,6 @@ before changing it. The reader first reads the live command and then prefers the
 reader never uses a command that changed while it was being read.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """How a batch of applied entries has changed commands: in order for the dispatcher, and as a summary for the rest."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from ...raft.core.entry import Entry, EntryKind

@@ -3,8 +3,6 @@
 The client encodes a submission once, and the same bytes are appended, replicated and stored.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Mapping, Sequence
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """The states of a command, which the outbox and its clients share."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 
 

@@ -3,8 +3,6 @@
 It needs feature level 9. The word covers the command's replacements too, and holds until the next restore.
 """
 
-from __future__ import annotations
-
 from ...raft.core.entry import Entry
 from .bookkeeping import is_current
 from .codec import Resolve

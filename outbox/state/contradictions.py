@@ -5,8 +5,6 @@ ending, or sent the command again, and only a person can put that right. So the 
 operator dismisses it, also if the command is forgotten first.
 """
 
-from __future__ import annotations
-
 from ...raft.core.entry import Entry
 from .codec import Dismiss, Late
 from .command_state import CommandState

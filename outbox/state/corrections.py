@@ -4,8 +4,6 @@ Only the follow-up's target knows which results it can read, so a resolution can
 is no new ending. The follow-up gets a new payload and keeps its id and its place, so the order of its lane holds.
 """
 
-from __future__ import annotations
-
 from ...base.levels import AMENDMENT_LEVEL
 from ...raft.core.entry import Entry
 from .codec import Resolve, digest_fields

@@ -4,8 +4,6 @@ These levels leave a command that may have been applied waiting at a fenced reso
 Older leaders executed it once more. The dispatcher now puts it in doubt instead.
 """
 
-from __future__ import annotations
-
 from ...base.levels import FENCED_TERMS_LEVEL
 from ...raft.core.entry import Entry
 from .bookkeeping import FENCED

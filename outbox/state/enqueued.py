@@ -6,8 +6,6 @@ differently, or disagree on whether it is valid, and still get the same command.
 only the id and the position of what waits, and a replay by a newer program cannot change a command that has its index.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 

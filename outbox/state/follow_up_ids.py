@@ -7,8 +7,6 @@ A *positional* id depends on the log entry that ended the command, and so is new
 level 8, and in the two cases that :func:`new_follow_up_id` names.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterator
 from itertools import pairwise

@@ -8,8 +8,6 @@ queue. Such an entry is harmless if it is lost, late or repeated.
 Ids, lanes and payloads are replicated state: a change to any of them needs a new feature level.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterator
 from itertools import islice
@@ -266,7 +264,7 @@ def origin_of(command: CommandRecord) -> str | None:
         return None
     try:
         return msgspec.json.decode(command.payload, type=_Origin).command_id
-    except (msgspec.DecodeError, UnicodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeError, RecursionError:
         return None  # This is not a follow-up. Earlier versions let clients submit ids of the same form.
 
 

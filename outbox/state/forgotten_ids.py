@@ -1,7 +1,5 @@
 """Remembers the ids of forgotten commands, so that none of them is taken for a new one. Needs feature level 9."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import NamedTuple

@@ -1,10 +1,7 @@
 """Invariants of the outbox's state. They scan the whole state: for tests and simulation only."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sized
 from itertools import pairwise
-from typing import TypeVar
 
 from ...base.levels import FOLLOW_UPS_LEVEL
 from .backlog import Backlog, Unplaced
@@ -112,10 +109,7 @@ def _index_violations(state: OutboxState, archived: list[CommandRecord]) -> Iter
         yield "the hash sum differs from the recomputed sum"
 
 
-_T = TypeVar("_T", bound=Sized)
-
-
-def _filled(tables: dict[str, _T]) -> Iterator[tuple[str, _T]]:
+def _filled[T: Sized](tables: dict[str, T]) -> Iterator[tuple[str, T]]:
     return ((name, table) for name, table in tables.items() if table)
 
 

@@ -14,8 +14,6 @@ Each change must also update the counts, the tables, the digest and any open sna
 that, except on the hot paths in this module, which inline it.
 """
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from msgspec import DecodeError

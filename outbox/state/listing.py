@@ -1,7 +1,5 @@
 """Pages through the commands in log order, whether they are in memory or in the archive."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass

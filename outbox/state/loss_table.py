@@ -1,7 +1,5 @@
 """The table of the commands of which a database has lost something. ``losses`` has the rules that change it."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from enum import StrEnum

@@ -1,7 +1,5 @@
 """Applies the entries that record what a database has lost, and what an operator has decided about it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from msgspec.structs import replace

@@ -5,8 +5,6 @@ its follow-ups again. That can happen long after the sources were read, and unde
 have kept about such commands waits in the state, and the entry that creates one of them also gives it its ending.
 """
 
-from __future__ import annotations
-
 from ...base.token import FencingToken
 from ...raft.core.entry import Entry
 from .bookkeeping import begin_change, finish_change

@@ -4,8 +4,6 @@ The state is a pure function of the log; the only time is the cluster time in en
 so an entry that a deposed leader prepared can still become a no-op.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import reduce
 from operator import attrgetter

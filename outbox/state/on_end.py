@@ -1,9 +1,7 @@
 """The ``on_end`` setting of an effect, and the form of a follow-up's id (docs/lifecycle.md)."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 ENDINGS = ("succeeded", "failed", "dead", "cancelled", "in-doubt")
 """The states that can have a follow-up."""
@@ -35,13 +33,12 @@ class OnEndInLane(NamedTuple):
 
 
 AnyOnEnd = OnEnd | OnEndInLane
-_Kind = TypeVar("_Kind", OnEnd, OnEndInLane)
 
 OnEndByEffect = Mapping[tuple[str, str], AnyOnEnd]
 """The ``on_end`` settings, keyed by the resource and effect of the original command."""
 
 
-def rows_of(settings: OnEndByEffect, kind: type[_Kind]) -> list[tuple[str, str, _Kind]]:
+def rows_of[Kind: (OnEnd, OnEndInLane)](settings: OnEndByEffect, kind: type[Kind]) -> list[tuple[str, str, Kind]]:
     """The settings of one kind, as entries and snapshots store them."""
     return [(resource, effect, each) for (resource, effect), each in sorted(settings.items()) if isinstance(each, kind)]
 

@@ -1,7 +1,5 @@
 """Timestamps in operation ids (docs/reference/clocks.md)."""
 
-from __future__ import annotations
-
 FUTURE_NS_MAX = 300 * 1_000_000_000
 """An id's timestamp is ignored if it is more than this far ahead of cluster time.
 

@@ -3,8 +3,6 @@
 History notes are replicated state: rewording one would make nodes of different versions diverge.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -3,8 +3,6 @@
 The two kinds differ in length.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from math import isclose

@@ -1,7 +1,5 @@
 """The replicated state of one command (docs/lifecycle.md)."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, ClassVar, NamedTuple
 

@@ -1,7 +1,5 @@
 """Finds the earlier execution whose lost effect a command replaces. It only reads the state."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 from ..resource import execution_of

@@ -1,7 +1,5 @@
 """The forms of the ids that relate a command to another one: after a database's failover, or as its replacement."""
 
-from __future__ import annotations
-
 import hashlib
 
 from .codec import OPERATION_ID_BYTES_MAX

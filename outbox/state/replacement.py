@@ -4,8 +4,6 @@ One entry creates the replacement and makes the original final, so at most one o
 command has only one possible replacement id. So callers that repeat the request, or race, create one command.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple, cast
 
 from ...base.errors import CommandInvalid, UnknownEntry

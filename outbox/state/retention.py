@@ -9,8 +9,6 @@ feature level 3 the forgetting is followed by a *purge*, which cuts them out. It
 keep the same volumes. Each node then deletes the files that predate the purge (``node.purging``).
 """
 
-from __future__ import annotations
-
 from itertools import takewhile
 
 from ...base.levels import (

@@ -4,8 +4,6 @@ Such a command may already be in the archive, whose blocks never change. The com
 with its index and history, and lookups skip the archived copy until the retention removes that copy.
 """
 
-from __future__ import annotations
-
 from ...base.levels import DOUBT_LEVEL, FAILED_FOLLOW_UPS_LEVEL, REPLACEMENT_LEVEL
 from ...raft.core.entry import Entry
 from ...raft.core.level import SUPPORTED_LEVEL

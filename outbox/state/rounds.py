@@ -5,8 +5,6 @@ A new round begins as soon as that happens to a command that finished in the cur
 on the round, because the log has no other way to tell a new command from an identical one that it has forgotten.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 
 from msgspec import Struct

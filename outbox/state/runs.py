@@ -3,8 +3,6 @@
 They come from the command's history. A long history loses its oldest rows, so the state notes the times before that.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from .command_state import CommandState

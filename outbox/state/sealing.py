@@ -4,8 +4,6 @@ Every node must build the same blocks at the same log entries, so that nodes can
 constants here are therefore part of the format.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterable
 from itertools import accumulate, groupby, islice

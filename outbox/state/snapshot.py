@@ -3,8 +3,6 @@
 Derived tables (``by_index``, ``pending``, ``counts``) are rebuilt on load, so a snapshot cannot contradict itself.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable, Iterator
 from itertools import chain, starmap

@@ -1,7 +1,5 @@
 """The outbox's replicated state, without the rules that change it."""
 
-from __future__ import annotations
-
 from collections import OrderedDict, deque
 from operator import attrgetter
 from typing import NamedTuple

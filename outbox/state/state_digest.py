@@ -10,8 +10,6 @@ Each hash is the square of a CRC-32C, modulo 2**64. A CRC alone is linear, so va
 cancel out. The digest detects accidents, not attacks.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable
 from functools import lru_cache

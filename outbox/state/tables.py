@@ -1,7 +1,5 @@
 """Sharded mappings. Resizing a single dict holds the GIL, and blocks the node's loop for 0.1 s per million entries."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, MutableMapping
 
 from .archive import Archive

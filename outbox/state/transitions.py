@@ -17,8 +17,6 @@ A success is accepted in every non-final state: a fenced effect may finish befor
 command may have been declared dead by mistake. A failure is accepted only in DISPATCHED.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum, StrEnum
 
 from .command_state import CommandState

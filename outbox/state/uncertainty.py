@@ -3,8 +3,6 @@
 Cancel, expiry, redrive, the dispatcher and the replies to clients all use :func:`may_have_been_applied`.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 from itertools import islice, pairwise, takewhile
 from typing import NamedTuple

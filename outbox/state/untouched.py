@@ -4,8 +4,6 @@ When an operator cancels a bulk submission of the wrong file, every node has to 
 result must be exactly the same as with ``apply_cancel``.
 """
 
-from __future__ import annotations
-
 from ...raft.core.entry import Entry, new_tuple
 from .bookkeeping import is_current
 from .codec import Cancel

@@ -1,7 +1,5 @@
 """The follower's side of AppendEntries (thesis section 3.5 and figure 3.1)."""
 
-from __future__ import annotations
-
 from ...base.errors import CommittedConflict
 from .events import Role
 from .messages import AppendEntries, AppendEntriesResponse

@@ -4,8 +4,6 @@ A leader counts replicas only for entries of its own term. Earlier entries are c
 (figure 3.7). The leader's own copy counts once it is durable, and only while the leader is a voter (section 4.2.2).
 """
 
-from __future__ import annotations
-
 from .events import KnownCommitted
 from .quorum import quorum_value
 from .state import RaftState

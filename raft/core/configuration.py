@@ -8,8 +8,6 @@ in no quorum (section 4.2.1).
 This module only computes configurations. ``membership`` decides when a change is allowed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from enum import IntEnum
 from typing import NamedTuple

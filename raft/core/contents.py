@@ -4,8 +4,6 @@ Serialized, the contents are a catalog, the volumes in catalog order, and the bo
 body. A store that recognises :class:`Contents` stores each volume once. Other readers see one self-contained stream.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Elections: pre-vote, votes, and what a new leader does first (thesis sections 3.4, 3.6.1, 9.6)."""
 
-from __future__ import annotations
-
 from .entry import Entry, EntryKind
 from .events import Role
 from .messages import PreVote, PreVoteResponse, RequestVote, RequestVoteResponse, TimeoutNow

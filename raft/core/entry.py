@@ -4,8 +4,6 @@ All are immutable, and encode directly as arrays. An entry is a struct, which is
 named tuple, and which the garbage collector need not visit. Payloads are opaque bytes throughout.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ Every event carries ``now``, the node's monotonic clock in nanoseconds. Every ou
 wait for, so durability does not depend on call order.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import NamedTuple

@@ -7,8 +7,6 @@ The assumption can be wrong, for example if only a proxy in front of the leader 
 breaks, a leader stops counting that follower towards its lease (``RaftState.lease_contact``).
 """
 
-from __future__ import annotations
-
 from .events import Role
 from .state import RaftState
 from .turns import turn_delay

@@ -8,8 +8,6 @@ The hash, the volumes and the moments of their rewrites are replicated state, so
 level. The filter is derived from the volume, and only saves reads.
 """
 
-from __future__ import annotations
-
 import sys
 from array import array
 from bisect import bisect_left, bisect_right

@@ -4,8 +4,6 @@ One chunk is in flight at a time. The follower reports its offset, so a loss, a 
 that chunk. The core requests reads and writes and never inspects the contents.
 """
 
-from __future__ import annotations
-
 from .append_entries import heard_from_leader
 from .entry import Snapshot
 from .events import (

@@ -4,8 +4,6 @@ They are checked after every step in tests and simulation, never in a server. Th
 span nodes: election safety, log matching, leader completeness and state machine safety.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from .configuration import Configuration, decode_configuration

@@ -1,7 +1,5 @@
 """The leader's timers (thesis sections 3.4 and 6.2)."""
 
-from __future__ import annotations
-
 from .events import Role
 from .install_snapshot import send_chunk
 from .membership import configuration_committed, drop_removed_peers

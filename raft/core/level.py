@@ -4,8 +4,6 @@ Level 1 is version 0.1.0, and ``base/levels.py`` names what the later levels add
 first version that supports it is recorded too, so that older software can say what to install.
 """
 
-from __future__ import annotations
-
 from ...base.errors import ClientError, HandshakeRefused, Outcome
 
 FIRST_VERSIONS = {level: f"0.{level}.0" for level in range(1, 10)}

@@ -8,8 +8,6 @@ are kept as runs. An entry leaves the window only once it is durable, committed 
 changes after that, so it is safe to read back, and no truncation reaches past the window.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

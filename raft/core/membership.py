@@ -5,8 +5,6 @@ the previous change and an entry of its own term are committed (the thesis's 201
 inherited joint configuration.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from ...base.units import SECOND

@@ -4,8 +4,6 @@
 node that wrote them and compared with its own clock, never with another node's.
 """
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from .entry import Entry, Snapshot

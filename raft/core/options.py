@@ -1,7 +1,5 @@
 """Timeouts and limits of the core, each with its unit in its name or in its docstring."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from ...base.errors import ConfigurationError

@@ -1,7 +1,5 @@
 """State of operations in progress: leadership transfers, reads and incoming snapshots."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from .entry import Snapshot

@@ -1,7 +1,5 @@
 """What a leader knows of one follower's log (thesis section 3.5, pipelining section 10.2.1)."""
 
-from __future__ import annotations
-
 from collections import deque
 from dataclasses import dataclass, field
 from enum import Enum

@@ -4,8 +4,6 @@ A joint configuration needs a majority of both the old and the new voters (thesi
 lost as soon as it is lost in either group.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from enum import Enum
 

@@ -8,8 +8,6 @@ A lease read (section 6.4.1) is served at once, if a quorum answered so recently
 of it can have voted since.
 """
 
-from __future__ import annotations
-
 from .events import Read, ReadReady, ReadRefused, Role
 from .messages import ReadIndex, ReadIndexResponse
 from .pending import ForwardedRead, PendingRead

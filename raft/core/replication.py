@@ -1,7 +1,5 @@
 """The leader's side of log replication (thesis section 3.5; pipelining, section 10.2.1)."""
 
-from __future__ import annotations
-
 from .entry import Entry
 from .events import Accepted, EntriesRead, Propose, ReadEntries, Refused, Role
 from .install_snapshot import send_chunk, send_snapshot

@@ -1,7 +1,5 @@
 """The leader's handling of followers' responses."""
 
-from __future__ import annotations
-
 from .commitment import advance_commit_index
 from .events import LostEntries, Role
 from .install_snapshot import chunk_answered, send_chunk

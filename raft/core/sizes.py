@@ -1,7 +1,5 @@
 """Tracks payload bytes along the log, to limit how much is retained (thesis section 5.1)."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """When to take a snapshot and how far to compact the log (thesis section 5.1)."""
 
-from __future__ import annotations
-
 from .entry import Snapshot
 from .events import SnapshotTaken
 from .pending import Offer

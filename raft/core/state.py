@@ -4,8 +4,6 @@ The rules are in the neighbouring modules, such as ``election``, ``append_entrie
 ``replication`` (the leader's side) and ``commitment``. ``step`` dispatches each event to one of them.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 

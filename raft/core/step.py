@@ -1,7 +1,5 @@
 """``Raft.step(event) -> actions``: the whole core behind one function."""
 
-from __future__ import annotations
-
 from . import (
     append_entries,
     commitment,

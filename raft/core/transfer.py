@@ -5,8 +5,6 @@ target's vote requests bypass leader stickiness. If the transfer times out, the 
 never outlives the term.
 """
 
-from __future__ import annotations
-
 from .events import Refused, Role, TransferBegun, TransferEnded, TransferLeadership
 from .messages import TimeoutNow
 from .pending import Transfer

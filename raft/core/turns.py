@@ -8,8 +8,6 @@ A turn is an ordinary pre-vote, so leases are as safe as with any other timing. 
 succeeds only if a majority has not heard the leader for an election timeout, and then that leader steps down anyway.
 """
 
-from __future__ import annotations
-
 from .events import Role
 from .messages import PreVote
 from .state import RaftState

@@ -5,8 +5,6 @@ forget a thousand commands, and an application's state machine may do anything. 
 simulation no time passes within a turn, and they never run out.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable
 

@@ -1,10 +1,8 @@
 """Helpers shared by admin calls: replying, deadlines, catching exceptions, and common errors."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
-from typing import Any, ParamSpec, TypeVar, cast
+from typing import Any, cast
 
 from ...base.errors import FencepostError, NotLeader, OutcomeUnknown, all_errors
 from ...base.logs import get_logger
@@ -12,8 +10,6 @@ from ...base.replies import Reply
 from ..core.events import Refused
 from .loop import RaftLoop
 
-_P = ParamSpec("_P")
-_T = TypeVar("_T")
 _LOG = get_logger("fencepost.node")
 
 
@@ -25,13 +21,13 @@ def request_failure(what: str, error: BaseException, event: str = "query_raised"
     return FencepostError(f"{what} raised {type(error).__name__}: {error}")
 
 
-def contained(reply: Reply[Any], step: Callable[_P, None]) -> Callable[_P, None]:
+def contained[**P](reply: Reply[Any], step: Callable[P, None]) -> Callable[P, None]:
     """Wrap a later step of a call, so that an exception fails the call instead of ending the node.
 
     Calls only read state and queue events for the core, so a step that stops halfway breaks no invariant.
     """
 
-    def run(*arguments: _P.args, **named: _P.kwargs) -> None:
+    def run(*arguments: P.args, **named: P.kwargs) -> None:
         try:
             step(*arguments, **named)
         except Exception as error:
@@ -68,12 +64,12 @@ class PendingCall:
     def fail(self, error: FencepostError) -> None:
         self._end(None, error)
 
-    def contained(self, step: Callable[_P, None]) -> Callable[_P, None]:
+    def contained[**P](self, step: Callable[P, None]) -> Callable[P, None]:
         return contained(self._end, step)
 
-    def contained_sink(self, sink: _T) -> _T:
+    def contained_sink[T](self, sink: T) -> T:
         """Wrap ``sink`` so that an exception in any of its methods fails this call instead of ending the node."""
-        return cast(_T, _ContainedSink(self._end, sink))
+        return cast(T, _ContainedSink(self._end, sink))
 
     def later(self, seconds: float, callback: Callable[[], None]) -> None:
         """Run ``callback`` after a delay, unless the call has ended by then. Only one delay may be pending."""

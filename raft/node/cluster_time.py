@@ -15,8 +15,6 @@ because the monotonic clock has stood still. ``latest_ns`` covers that. It may h
 Clocks are kept as offsets from the local monotonic clock, so reading cluster time costs one addition.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

@@ -5,8 +5,6 @@ index. The first capture is only measured, and the second is read as the followe
 read once, so each copy serves one follower, and a transfer that starts over gets a new one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Protocol
 

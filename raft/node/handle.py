@@ -1,7 +1,5 @@
 """The interface through which components use the node's loop. Importing the loop itself would create a cycle."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Protocol
 

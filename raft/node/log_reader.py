@@ -1,7 +1,5 @@
 """Reads entries that are no longer in memory, for slow followers and for replay after a restart."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

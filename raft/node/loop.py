@@ -4,13 +4,11 @@ Arriving input is only queued. One *turn* of the loop then processes all queued 
 one frame per peer and one reply per client for many commands, with no task, future or thread switch per command.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any, ParamSpec, TypeVar
+from typing import Any
 
 from ...base.errors import FencepostError, StateDiverged
 from ...base.logs import get_logger
@@ -55,8 +53,6 @@ from .waiters.proposals import ProposalSink
 from .waiters.reads import ReadSink
 from .waiters.transfers import TransferSink
 
-_P = ParamSpec("_P")
-_M = TypeVar("_M")
 _LOG = get_logger("fencepost.node")
 _STOPPED = Refused("NOT_LEADER", "", "the node is stopping")
 
@@ -152,7 +148,7 @@ class RaftLoop:
     def observe(self, observer: LoopObserver) -> None:
         self.executor.observers.append(observer)
 
-    def listen(self, kind: type[_M], listener: Callable[[str, _M], None]) -> None:
+    def listen[M](self, kind: type[M], listener: Callable[[str, M], None]) -> None:
         """Pass the peers' messages of this kind, which the core does not handle, to ``listener``."""
         self._listeners[kind].append(self.guarded(listener))
 
@@ -209,10 +205,10 @@ class RaftLoop:
         """A histogram of the timer's delays."""
         return self._timer.lag
 
-    def guarded(self, callback: Callable[_P, None]) -> Callable[_P, None]:
+    def guarded[**P](self, callback: Callable[P, None]) -> Callable[P, None]:
         """Wrap a timer or completion callback so that an exception stops the node."""
 
-        def call(*arguments: _P.args, **named: _P.kwargs) -> None:
+        def call(*arguments: P.args, **named: P.kwargs) -> None:
             try:
                 callback(*arguments, **named)
             except Exception as error:  # Without this handler, asyncio would only log the exception.

@@ -1,7 +1,5 @@
 """Counters of a node's elections and terms as leader since it started."""
 
-from __future__ import annotations
-
 from ...base.measures import LEADERSHIP_BOUNDS_S, Seconds
 from ..core.events import Role, RoleChange, TransferBegun
 from .loop import RaftLoop

@@ -1,7 +1,5 @@
 """The interface of components that follow what happens on the node's loop."""
 
-from __future__ import annotations
-
 from typing import Any, Protocol
 
 from ..core.configuration import Configuration

@@ -1,7 +1,5 @@
 """Collects proposals so that they reach the core as one event and the disk as one write."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 

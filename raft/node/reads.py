@@ -4,12 +4,10 @@ A linearizable read, on any node, sees everything committed before it began, or 
 answered at once and labelled with its age.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 from ...base.errors import NotLeader
 from ..reports import Consistency, Read
@@ -18,7 +16,6 @@ from .loop import RaftLoop
 from .runner import Completion
 from .waiters.reads import ReadSink
 
-T = TypeVar("T")
 _STALE, _LEASE = Consistency.STALE, Consistency.LEASE
 
 
@@ -29,7 +26,7 @@ class LocalReads:
         self._loop = loop
         self._leader_address = leader_address
 
-    def read(
+    def read[T](
         self,
         query: Callable[[], T],
         done: Callable[[T | None, BaseException | None], None],
@@ -48,7 +45,7 @@ class LocalReads:
         else:
             self._loop.read(sink, lease=consistency is _LEASE)
 
-    async def ask(self, query: Callable[[], T], consistency: Consistency = Consistency.LINEARIZABLE) -> T:
+    async def ask[T](self, query: Callable[[], T], consistency: Consistency = Consistency.LINEARIZABLE) -> T:
         """The awaitable form of :meth:`read`."""
         # The error is part of the result, because a future cannot fail with StopIteration.
         answer: asyncio.Future[tuple[T, BaseException | None]] = asyncio.get_running_loop().create_future()
@@ -82,7 +79,7 @@ class _PendingRead:
         raised: BaseException | None = None
         try:
             result = self._query()
-        except (KeyboardInterrupt, SystemExit):
+        except KeyboardInterrupt, SystemExit:
             raise
         except BaseException as error:  # This fails only the read, and does not stop the node.
             raised = error

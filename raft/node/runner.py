@@ -1,18 +1,15 @@
 """Runs blocking work off the node's loop, one job at a time, in order."""
 
-from __future__ import annotations
-
 import asyncio
 import queue
 import threading
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 Completion = Callable[[Any, BaseException | None], None]
 """Called on the node's loop with a result or an error."""
 
-_T = TypeVar("_T")
 _Job = tuple[Callable[[], Any], Completion]
 
 
@@ -27,10 +24,10 @@ class BlockingRunner(Protocol):
         """Drop queued jobs, and wait a bounded time for the running one."""
 
 
-async def run_on(runner: BlockingRunner, work: Callable[[], _T]) -> _T:
+async def run_on[T](runner: BlockingRunner, work: Callable[[], T]) -> T:
     """Return the result of ``work``. Cancelling this call does not stop the work."""
     # The error is part of the result, because a future cannot fail with StopIteration.
-    answer: asyncio.Future[tuple[_T, BaseException | None]] = asyncio.get_running_loop().create_future()
+    answer: asyncio.Future[tuple[T, BaseException | None]] = asyncio.get_running_loop().create_future()
     runner.run(work, lambda result, error: None if answer.done() else answer.set_result((result, error)))
     result, error = await answer
     if error is not None:

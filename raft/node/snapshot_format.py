@@ -9,18 +9,13 @@
 Each machine versions its own chunks. Readers accept the bytes split at any boundary.
 """
 
-from __future__ import annotations
-
 import hashlib
 import struct
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from typing import TypeVar
 
 from ...base.errors import StorageCorrupt, StorageFormatUnknown
 from ..core.contents import CATALOG_HEAD_BYTES, catalog_bytes
 from ..core.entry import EntryKind
-
-T = TypeVar("T")
 
 FORMAT_VERSION = 1
 
@@ -50,7 +45,7 @@ def encode_snapshot(machines: Sequence[tuple[int, Iterable[bytes]]]) -> Iterator
     yield _TAIL.pack(_TAIL_TYPE, count, hasher.digest())
 
 
-def decode_snapshot(
+def decode_snapshot[T](
     contents: Iterable[bytes], readers: Mapping[int, Callable[[Iterator[bytes]], T]], optional: Collection[int] = ()
 ) -> dict[int, T]:
     """Decode and verify a snapshot. Returns each reader's result by entry kind. ``optional`` kinds may be absent.

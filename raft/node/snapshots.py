@@ -4,12 +4,10 @@ Only capturing and swapping the state happen on the node's loop. Encoding, decod
 whose results come back as events.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from ...base.errors import NotFound, SnapshotFailed, StorageError, StorageFull
 from ...base.logs import get_logger
@@ -40,7 +38,6 @@ _LOG = get_logger("fencepost.node")
 FAILED_PAUSE_NS = 60 * SECOND
 """The pause after a state machine has failed to make a snapshot, since each try may block the loop for long."""
 
-_T = TypeVar("_T")
 _Part = tuple[str, Snapshot, int, int]
 """Identifies a chunk to send by its recipient, snapshot, offset and length."""
 
@@ -126,7 +123,7 @@ class SnapshotKeeper:
         contents = Contents.of(chunks)
         return Contents(self._while_open(contents.volumes), self._while_open(contents.body))
 
-    def _while_open(self, parts: Iterable[_T]) -> Iterator[_T]:
+    def _while_open[T](self, parts: Iterable[T]) -> Iterator[T]:
         for part in parts:
             if self._closing:
                 raise _Abandoned

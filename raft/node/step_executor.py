@@ -5,8 +5,6 @@ entries for slow followers, and store and read snapshot chunks. Next restore a s
 snapshot of the resulting state. Only then report roles, transfers, configurations and reads.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Any, Protocol
 

@@ -1,7 +1,5 @@
 """The system clock. All other code takes it as an argument."""
 
-from __future__ import annotations
-
 import time
 from functools import partial
 

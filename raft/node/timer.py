@@ -1,7 +1,5 @@
 """The timer of a node's loop. It also measures loop lag."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """``before_activation``: a program that isolates the previous leader from a resource that cannot check tokens."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,12 +1,10 @@
 """The parts of ``outbox.resource.Resource`` that do not depend on the kind."""
 
-from __future__ import annotations
-
 import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any, ClassVar, TypeVar
+from typing import Any, ClassVar
 
 from ...base.token import FencingToken
 from ...outbox.capabilities import Capabilities
@@ -14,8 +12,6 @@ from ...outbox.resource import Attempt, AttemptOutcome, Fence, Guarantee, Stored
 from .errors import misconfigured, unavailable
 from .ledger.claim import Claim
 from .ledger.records import check_fence
-
-T = TypeVar("T")
 
 
 def fence_of(stored: StoredFence | None) -> Fence | None:
@@ -126,7 +122,7 @@ class ResourceThread:
     def start(self) -> None:
         self._executor = self._executor or ThreadPoolExecutor(1, thread_name_prefix=f"resource-{self._name}")
 
-    async def call(self, work: Callable[..., T], *arguments: Any) -> T:
+    async def call[T](self, work: Callable[..., T], *arguments: Any) -> T:
         """Run ``work`` on the thread. If the caller is cancelled, ``work`` goes on and the next call waits for it."""
         if self._executor is None:
             raise unavailable(self._name, "it is not open")

@@ -1,21 +1,17 @@
 """Tries payloads on an effect's own binding code, for ``resource.bind``. Nothing is sent or written."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any, TypeVar
+from typing import Any
 
 from ...base.values import InvalidValue
 from ...outbox.capabilities import Binding
 from ...outbox.resource import Attempt
 from .templates.template import NotBindable
 
-T = TypeVar("T")
 
-
-async def aside(work: Callable[..., T], *arguments: Any) -> T:
+async def aside[T](work: Callable[..., T], *arguments: Any) -> T:
     """Run ``work`` on a new thread.
 
     The effects loop may be the node's own, and the threads of a pool are needed for real commands.

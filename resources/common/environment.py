@@ -1,7 +1,5 @@
 """The environment for programs that fencepost starts on a user's behalf."""
 
-from __future__ import annotations
-
 import os
 import sys
 

@@ -1,7 +1,5 @@
 """The errors that every kind of resource raises."""
 
-from __future__ import annotations
-
 import importlib
 from collections.abc import Iterator
 from contextlib import contextmanager

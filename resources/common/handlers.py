@@ -1,7 +1,5 @@
 """What the kinds ``python`` and ``service`` share: both call a user's handlers, whose author declares the guarantee."""
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress

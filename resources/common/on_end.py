@@ -1,7 +1,5 @@
 """Parses and checks the ``on_end`` setting, which names the follow-up command of an effect."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Builds the outcomes of attempts, so that all kinds of resource use the same messages."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from ...outbox.resource import Attempt, AttemptOutcome, AttemptStatus, FinalRejection

@@ -1,7 +1,5 @@
 """The base class that registers a kind of resource, with the settings that all kinds share."""
 
-from __future__ import annotations
-
 import re
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Mapping

@@ -4,8 +4,6 @@ Both fill the same field, and :func:`read_secret` reads either. A node recreates
 files changes, so no kind has to know about files.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import stat
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """Rejects malformed database URLs. A driver could mistake part of the password for a host or port, and print it."""
 
-from __future__ import annotations
-
 import re
 from urllib.parse import SplitResult, urlsplit
 

@@ -1,7 +1,5 @@
 """Settings that several kinds of resource share."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass

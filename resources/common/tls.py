@@ -1,7 +1,5 @@
 """The TLS settings that the kinds of resource share: a private certificate authority and a client certificate."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import Iterator, Mapping

@@ -9,7 +9,7 @@ import os
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from ...base.errors import Outcome
 from ...base.token import FencingToken
@@ -32,9 +32,6 @@ from .store import FileStore
 
 if TYPE_CHECKING:
     from .settings import Settings
-
-
-T = TypeVar("T")
 
 
 class FileResource(BoundedAdapter):
@@ -102,7 +99,7 @@ class FileResource(BoundedAdapter):
     async def _read_fence(self) -> StoredFence | None:
         return (await self._call(self._store.load)).ledger.fence
 
-    async def _change(self, token: FencingToken, holder: str, change: Change[T]) -> T:
+    async def _change[T](self, token: FencingToken, holder: str, change: Change[T]) -> T:
         def decide(state: State, plan: Plan) -> T:
             return change(state.ledger, partial(self._apply, plan))
 
@@ -113,7 +110,7 @@ class FileResource(BoundedAdapter):
         if row := state.ledger.refuse(token, holder, operations, code, self._time_ns()):
             await self._call(self._store.note_refusal, row)
 
-    async def _call(self, work: Callable[..., T], *arguments: object) -> T:
+    async def _call[T](self, work: Callable[..., T], *arguments: object) -> T:
         try:
             return await self._thread.call(work, *arguments)
         except OSError as error:

@@ -1,7 +1,5 @@
 """The system calls of a file resource, as methods so that tests can interrupt it between any two."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 from functools import partial

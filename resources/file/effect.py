@@ -1,7 +1,5 @@
 """Plans the writes of a file resource and keeps them inside its folder."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

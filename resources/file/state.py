@@ -1,7 +1,5 @@
 """The state file of a file resource: its ledger and pending writes."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -5,8 +5,6 @@ into place from a folder named after its token, its *epoch*. A new leader create
 ones, so a deposed leader's rename fails.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import io
@@ -14,7 +12,7 @@ import json
 import os
 import secrets
 from collections.abc import Callable, Iterator
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 from urllib.parse import quote, unquote
 
 from ...base.errors import FenceError, Outcome, ResourceUnavailable
@@ -26,8 +24,6 @@ from ..common.ledger.records import StoredFence, check_fence
 from .calls import Calls
 from .effect import STATE_FOLDER, Plan, open_parent
 from .state import Extension, Move, State
-
-T = TypeVar("T")
 
 REFUSALS_BYTES_MAX = 1 << 20
 TRIES_MAX = 8
@@ -106,7 +102,7 @@ class FileStore:
 
     # -- one step ------------------------------------------------------------------------------------
 
-    def change(self, token: FencingToken, holder: str, decide: Callable[[State, Plan], T], owner: str = "") -> T:
+    def change[T](self, token: FencingToken, holder: str, decide: Callable[[State, Plan], T], owner: str = "") -> T:
         """Let ``decide`` change the state and plan effects, and commit both if the ledger has changed.
 
         ``owner`` names another cluster whose ledger is being taken over. That cluster's staging folders are removed,
@@ -127,7 +123,7 @@ class FileStore:
             "find the program that deletes from that folder",
         )
 
-    def _change(self, epoch: Epoch, decide: Callable[[State, Plan], T], fresh: bool) -> T:
+    def _change[T](self, epoch: Epoch, decide: Callable[[State, Plan], T], fresh: bool) -> T:
         state = self.load()
         if state.revision != self._completed:
             self._complete(state)

@@ -1,7 +1,5 @@
 """Maps HTTP responses to attempt outcomes."""
 
-from __future__ import annotations
-
 import base64
 import codecs
 import contextlib

@@ -1,7 +1,5 @@
 """The requests of an HTTP resource: templates checked once, filled from payloads."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from functools import lru_cache
@@ -85,7 +83,7 @@ class RequestTemplate:
                 body = body.decode().encode(self._charset)
             except UnicodeEncodeError as error:
                 raise NotBindable(f"{error.object[error.start]!r} cannot be written in {self._charset}") from None
-            except (LookupError, UnicodeDecodeError):
+            except LookupError, UnicodeDecodeError:
                 # Send the body unchanged: the character set is unknown, or the submitter has already encoded the
                 # payload.
                 pass

@@ -1,7 +1,5 @@
 """Request bodies of the type ``application/x-www-form-urlencoded``."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from functools import partial

@@ -1,7 +1,5 @@
 """Headers that the configuration adds to the requests of an HTTP resource."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """The client side of a `fencepost proxy` in front of an HTTP resource's API."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """Advice for operators on the errors of an HTTP resource. The advice is shown with the resource's health."""
 
-from __future__ import annotations
-
 import re
 
 _REMEDIES = {

@@ -4,8 +4,6 @@ A connection carries one request at a time, because the server's errors do not n
 reconnection is off: it buffers messages, and could deliver one after the duplicate window has passed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from contextlib import suppress

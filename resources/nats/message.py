@@ -1,7 +1,5 @@
 """Builds a message's subject, id and body from a command."""
 
-from __future__ import annotations
-
 import re
 import string
 from itertools import zip_longest

@@ -1,7 +1,5 @@
 """Executes one batch of attempts, inside a PostgreSQL transaction whose token has already been checked."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

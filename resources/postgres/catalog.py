@@ -6,8 +6,6 @@ that the definitions of the tables and functions that its statements name are un
 effects, whose locks keep a migration out until COMMIT.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

@@ -7,8 +7,6 @@ A pooler may give each transaction a different server connection. So no setting 
 are named only on a direct connection.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import secrets
@@ -340,7 +338,7 @@ class PostgresConnection:
             self.drop()
             outcome = Outcome.UNKNOWN if committing and not definite else Outcome.RETRY
             raise self.unavailable(error, "failed to commit" if committing else "fails", outcome=outcome) from error
-        except (asyncio.CancelledError, GeneratorExit):
+        except asyncio.CancelledError, GeneratorExit:
             self.drop()
             raise
         except BaseException:

@@ -1,7 +1,5 @@
 """Connects to the first host of a URL that answers and is suitable."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

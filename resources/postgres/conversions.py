@@ -3,8 +3,6 @@
 The server reports such a parameter only as text, so its value would escape the checks of the type that it becomes.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

@@ -10,8 +10,6 @@ writes to the table. ALTER DEFAULT PRIVILEGES gives that privilege out with ever
 The SQL is part of the application's migrations, so it must have no percent sign.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Any
 

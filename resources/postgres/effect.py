@@ -1,7 +1,5 @@
 """The SQL statements of a PostgreSQL resource. Their parameters are filled from payload fields of the same name."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass

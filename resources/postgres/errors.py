@@ -1,7 +1,5 @@
 """Classifies PostgreSQL errors by SQLSTATE (manual, appendix A), since messages vary by language and version."""
 
-from __future__ import annotations
-
 import ssl
 from enum import Enum, auto
 

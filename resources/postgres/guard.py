@@ -9,8 +9,6 @@ counted, and every later one fires the new trigger.
 This catches forgotten programs, not attackers, who could drop the triggers.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Iterable
 from typing import Any

@@ -6,8 +6,6 @@ Writing SECURITY DEFINER Functions Safely).
 ``SCHEMA`` is part of the application's migrations, so it must have no percent sign. See ``application/migrations.py``.
 """
 
-from __future__ import annotations
-
 from .definers import hand_over
 
 FORMAT = 2

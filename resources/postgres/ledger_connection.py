@@ -1,7 +1,5 @@
 """The connection of a resource, which creates or upgrades the ledger and executes the user's ``schema``."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

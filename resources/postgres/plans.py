@@ -5,8 +5,6 @@ converted value, except in multi-row VALUES, ON CONFLICT DO UPDATE and MERGE. Th
 large gives the column's precision and scale.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterator

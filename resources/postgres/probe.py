@@ -5,8 +5,6 @@ finds a value that is too long or too large. The planner leaves conversions that
 ``:v::text::date``, for the execution. So those are copied from the SQL into a query of their own.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import Any

@@ -4,8 +4,6 @@ Any transaction can override ``default_transaction_read_only``. But operators se
 it, and a write there would be missing on its successor. Only a default of the role itself is overridden.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from .connector import Unsuitable

@@ -1,12 +1,10 @@
 """Looks successes up on a spare connection, so that the lookup and the batches do not wait for each other."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from ...base.errors import FencepostError
 from ...outbox.capabilities import Success
@@ -15,8 +13,6 @@ from ..common.sql.successes import check_primary, ids_of, lanes_of
 from . import tables
 from .connection import PostgresConnection
 from .server import SERVER
-
-T = TypeVar("T")
 
 
 class LedgerReader:
@@ -44,7 +40,7 @@ class LedgerReader:
         """The rows of ``FIND_MISSING``, or None if there is no ledger."""
         return await self._ask(partial(self._read_missing, successes, server))
 
-    async def _ask(self, read: Callable[[PostgresConnection], Awaitable[T]], *, anew: bool = False) -> T:
+    async def _ask[T](self, read: Callable[[PostgresConnection], Awaitable[T]], *, anew: bool = False) -> T:
         """Raises only :class:`ResourceUnavailable`."""
         async with self._spare_lock:
             if anew or self._writer_session != self._writer.sessions_opened:

@@ -3,8 +3,6 @@
 The driver returns the rows of all executions in one list, so each row also carries the number of its attempt.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Callable, Sequence

@@ -5,8 +5,6 @@ user's tables would be created there, and a name such as ``operations`` would me
 statements always name their schema.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -6,8 +6,6 @@ each claim also checks the sequences. The numbers must still come from sequences
 releases write rows too.
 """
 
-from __future__ import annotations
-
 BEHIND = "FP004"
 """The SQLSTATE for a sequence that the role cannot advance. The error's message has the statement that permits it."""
 BEHIND_STEP = "run the GRANT that the error names, as the table's owner; the leader then advances the sequence"

@@ -1,7 +1,5 @@
 """Tells a PostgreSQL database from the one that takes its address. Sources and ledgers use the same name for it."""
 
-from __future__ import annotations
-
 SERVER = """(to_char(pg_postmaster_start_time() AT TIME ZONE 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS.US') || '/'
     || (SELECT oid FROM pg_catalog.pg_database WHERE datname = current_database()))"""
 """An expression for the name of the server that answers: when it was started, and the number of the database.

@@ -9,8 +9,6 @@ The function is created beside the source's tables. In the ledger's schema, ever
 and could then also call ``show_token``. It reads only the catalog, since another role may own that schema.
 """
 
-from __future__ import annotations
-
 from .tables import LANE_INDEX, SCHEMA_LOCK, TABLES
 
 _FUNCTION = "fencepost_share_ledger"

@@ -5,8 +5,6 @@ are named after their source or resource, which a pooler may hide. Its leader al
 poll, and the server counts those scans, whichever way they come.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Sequence
 from typing import Any
 

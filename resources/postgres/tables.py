@@ -1,7 +1,5 @@
 """The ledger tables. They share transactions with the protected data, and must be restored together with it."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 
 from .definers import revoke_triggers

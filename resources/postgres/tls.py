@@ -4,8 +4,6 @@ asyncpg can build the context itself, but it fails if the home directory is unre
 and it does not know ``sslrootcert=system``.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import ssl

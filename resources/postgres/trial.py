@@ -4,8 +4,6 @@ It uses the connection of the batches. Only that session has the settings that t
 another connection could take the last one that the role is allowed. So it works in short turns, between batches.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Sequence

@@ -7,8 +7,6 @@ parameter, ignores it if it makes no difference, or refuses it by name. It never
 connection.
 """
 
-from __future__ import annotations
-
 import configparser
 import os
 import re
@@ -203,7 +201,7 @@ def _service(name: str) -> dict[str, str]:
         services = configparser.ConfigParser(interpolation=None, strict=False)
         try:
             services.read(path, encoding="utf-8-sig")
-        except (configparser.Error, UnicodeError):
+        except configparser.Error, UnicodeError:
             raise UnusableUrl(f"has the parameter service, and {path} is malformed") from None
         if name in services:
             return {"dbname" if key == "database" else key: value for key, value in services[name].items() if value}

@@ -1,7 +1,5 @@
 """Converts JSON values to PostgreSQL types, and refuses those that the driver or the server would change."""
 
-from __future__ import annotations
-
 import contextlib
 import csv
 import functools

@@ -1,7 +1,5 @@
 """Python handlers as a resource. Their author declares the guarantee; it cannot be checked (docs/guarantees.md)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """What surrounds each call of a user's function: its trace, the user's hooks, and renewing Django's connections."""
 
-from __future__ import annotations
-
 import inspect
 import sys
 import threading
@@ -115,5 +113,5 @@ def _has_django_thread() -> bool:
 
     try:
         return SyncToAsync.thread_sensitive_context.get() in SyncToAsync.context_to_thread_executor
-    except (AttributeError, LookupError, TypeError):  # asgiref does not document these names.
+    except AttributeError, LookupError, TypeError:  # asgiref does not document these names.
         return True

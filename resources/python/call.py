@@ -7,8 +7,6 @@ A thread cannot be stopped, so a call may be answered before it ends. That is sa
 further phase. If the answer says that the function has not started, or the commit has not begun, it never will.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import inspect

@@ -1,7 +1,5 @@
 """How far a call of a user's function got, and what that means for its attempt. Pure."""
 
-from __future__ import annotations
-
 from enum import IntEnum
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """Recognises a handler that is a generator. Its command would succeed although none of its code has run."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Iterator
 from contextlib import AsyncContextDecorator, ContextDecorator, suppress

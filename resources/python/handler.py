@@ -1,7 +1,5 @@
 """What is known about a user's function before it is called: where it runs, and how its values are converted."""
 
-from __future__ import annotations
-
 import importlib
 import inspect
 from collections.abc import Callable

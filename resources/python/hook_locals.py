@@ -8,8 +8,6 @@ Python cannot list a thread's locals, and most of them, such as a library's conn
 anyway. Only those that the hooks' code refers to are lent.
 """
 
-from __future__ import annotations
-
 import inspect
 import sqlite3
 import sys

@@ -1,7 +1,5 @@
 """The calls of one resource that have not ended. Retries, draining and health all read this table."""
 
-from __future__ import annotations
-
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor

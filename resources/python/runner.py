@@ -1,7 +1,5 @@
 """Calls the user's functions for one resource, in a node or a worker, and turns the results into attempt outcomes."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import OrderedDict

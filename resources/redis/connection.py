@@ -1,7 +1,5 @@
 """One connection to a Redis or Valkey server. It also checks whether the server stores writes durably."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import re

@@ -1,7 +1,5 @@
 """The Redis commands that an effect sends. Their templates are checked once, and filled from each payload."""
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

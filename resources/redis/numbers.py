@@ -1,7 +1,5 @@
 """Finds the arguments that Redis would refuse as numbers. The server cannot be asked without applying the command."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 

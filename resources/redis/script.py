@@ -3,8 +3,6 @@
 Tokens and indexes are compared as fixed-width decimal strings, because Lua numbers are exact only up to 2^53.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgpack

@@ -9,7 +9,7 @@ import asyncio
 import secrets
 import time
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
@@ -35,8 +35,6 @@ from .object import S3Object
 if TYPE_CHECKING:
     from .settings import Settings
 
-
-T = TypeVar("T")
 
 FORMAT = 1
 RECORD_BYTES = 300
@@ -129,7 +127,7 @@ class S3Resource(BoundedAdapter):
         async with self._lock:
             return read_object(self.name, self._settings.kept, (await self._object.read()).data)[1]
 
-    async def _change(self, token: FencingToken, holder: str, change: Change[T]) -> T:
+    async def _change[T](self, token: FencingToken, holder: str, change: Change[T]) -> T:
         def decide(data: bytes | None) -> tuple[bytes | None, T]:
             stored, ledger = read_object(self.name, self._settings.kept, data)
             answer = change(

@@ -1,7 +1,5 @@
 """The effects of an S3 resource: what a command does to the values inside the object."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass

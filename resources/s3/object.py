@@ -1,7 +1,5 @@
 """Reads and conditional writes of one S3 object."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import secrets

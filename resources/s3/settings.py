@@ -1,7 +1,5 @@
 """Registers the kind ``s3``."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 

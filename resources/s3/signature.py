@@ -1,7 +1,5 @@
 """Signs S3 requests with AWS Signature Version 4. Requests with a query string are not supported."""
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 from collections.abc import Mapping

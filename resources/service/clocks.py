@@ -1,7 +1,5 @@
 """How far the clocks of the workers' machines are from the leader's, so that each can read a call's deadline."""
 
-from __future__ import annotations
-
 from ...base.logs import get_logger
 from .protocol import WorkerClock
 

@@ -3,8 +3,6 @@
 Both sides ignore fields that they do not know, so a field that is added needs a default.
 """
 
-from __future__ import annotations
-
 import base64
 import hmac
 import math

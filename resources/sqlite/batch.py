@@ -1,7 +1,5 @@
 """Executes one batch of attempts, inside a SQLite transaction whose token has already been checked."""
 
-from __future__ import annotations
-
 import sqlite3
 import time
 from collections.abc import Mapping, Sequence

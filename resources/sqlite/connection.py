@@ -1,7 +1,5 @@
 """A blocking connection to a SQLite ledger, used only on the resource's thread."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -1,7 +1,5 @@
 """The SQL statements of a SQLite resource. Their parameters are filled from payload fields of the same name."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import sqlite3

@@ -6,8 +6,6 @@ it. A trigger that finds no such row counts or refuses the write.
 This catches forgotten programs, not attackers, who could drop the triggers.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterable
 

@@ -4,8 +4,6 @@ sqlite3 releases the GIL at every statement and must then win it back from the n
 slow on a busy node.
 """
 
-from __future__ import annotations
-
 import re
 import sqlite3
 from collections.abc import Iterable, Sequence

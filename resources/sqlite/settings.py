@@ -1,7 +1,5 @@
 """Registers the kind ``sqlite``."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterator, Mapping
 from contextlib import closing

@@ -4,8 +4,6 @@ A leader keeps its connection open, and in WAL mode every open connection holds 
 lock. Only Linux says which processes hold it.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import struct

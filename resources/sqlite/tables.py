@@ -1,7 +1,5 @@
 """The ledger tables. They share transactions with the protected data, and must be restored together with it."""
 
-from __future__ import annotations
-
 from .multi_insert import MultiInsert
 
 TABLE_PREFIX = "fencepost_"

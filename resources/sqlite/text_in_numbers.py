@@ -7,8 +7,6 @@ Arithmetic is found in the SQL. To find the column, the written row is read back
 goes to the same column every time, so that ends once its string has been seen in a column for text.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Collection, Iterable, Mapping, Sequence

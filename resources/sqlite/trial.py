@@ -5,8 +5,6 @@ The copy has no data, triggers or checks, which are the target's own rules. What
 table, an INTEGER PRIMARY KEY, and numbers that a column would round.
 """
 
-from __future__ import annotations
-
 import re
 import sqlite3
 import time

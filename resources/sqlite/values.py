@@ -1,7 +1,5 @@
 """Converts JSON values for SQLite, and detects numbers that a column's type affinity has rounded."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from decimal import Decimal

@@ -1,7 +1,5 @@
 """Exact timeouts for many calls with one timer. ``asyncio.timeout`` costs more than all the rest of a read."""
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import math

@@ -1,7 +1,5 @@
 """Waits for the commands that a proposal has enqueued. Every node applies their outcomes, so it needs no leader."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field

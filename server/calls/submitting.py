@@ -3,12 +3,9 @@
 All tries share one deadline and operation id. An unknown outcome stays unknown until a later try is answered.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import TypeVar
 
 from ...api.local_connection import LocalConnection
 from ...api.proposals.codec import Codec
@@ -38,8 +35,6 @@ from .deadlines import Deadlines
 from .enqueued_commands import Awaited
 
 _LOG = get_logger("fencepost.embedding")
-
-R = TypeVar("R")
 
 
 class Submissions:
@@ -111,7 +106,7 @@ class Submissions:
         )
         return await self._retry(tries, lambda answer: answer, self._deadline(timeout_s))
 
-    async def propose(
+    async def propose[R](
         self,
         data: bytes,
         operation_id: str,
@@ -133,7 +128,7 @@ class Submissions:
             key = self._deadlines.add(first, deadline)
             try:
                 answer = await first
-            except (TimeoutError, FencepostError):
+            except TimeoutError, FencepostError:
                 pass  # ``_retry`` gets the same future, and handles its error.
             else:
                 if answer.status == AnswerStatus.DONE:
@@ -142,7 +137,7 @@ class Submissions:
                 self._deadlines.remove(key)
         return await self._propose_until_answered(data, operation_id, results, wrapped, after_index, deadline, first)
 
-    async def _propose_until_answered(
+    async def _propose_until_answered[R](
         self,
         data: bytes,
         operation_id: str,
@@ -179,7 +174,7 @@ class Submissions:
     def _deadline(self, timeout_s: float | None) -> float:
         return self._loop.time() + (self._timeout_s if timeout_s is None else timeout_s)
 
-    async def _retry(
+    async def _retry[R](
         self, tries: _Tries, read: Callable[[Answer], R], deadline: float, first: asyncio.Future[Answer] | None = None
     ) -> R:
         """Send a request until it is answered or times out.
@@ -250,7 +245,7 @@ class _Tries:
         return OutcomeUnknown(f"{message}: {why}", next_step=next_step)
 
 
-def applied_of(answer: Answer, results: Codec[R], awaited: Awaited) -> Applied[R]:
+def applied_of[R](answer: Answer, results: Codec[R], awaited: Awaited) -> Applied[R]:
     """Decode the response to a proposal. Raises the errors listed by :meth:`Node.propose`."""
     applied = decode_result(answer.result)
     if applied.status != APPLIED:

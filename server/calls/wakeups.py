@@ -1,7 +1,5 @@
 """Waits for leadership changes and applied entries (``raft.node.observers.LoopObserver``)."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import Any

@@ -4,8 +4,6 @@
 import this module.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 import secrets

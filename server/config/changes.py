@@ -1,7 +1,5 @@
 """Compares a node's running configuration with the one in its file."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import replace
 from typing import Any

@@ -1,7 +1,5 @@
 """Writing the configuration files of a cluster."""
 
-from __future__ import annotations
-
 import json
 import os
 import tempfile

@@ -1,7 +1,5 @@
 """What the HTTP API and the reloader need of the node that owns them."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 
 from ...base.principal import Certificate

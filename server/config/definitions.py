@@ -1,7 +1,5 @@
 """Builds and checks the resources and sources of a configuration, without connecting to any of them."""
 
-from __future__ import annotations
-
 import importlib
 import os
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Says whom each of a node's three ports admits without a credential."""
 
-from __future__ import annotations
-
 from ...transport.door import Door
 from .settings import NodeConfiguration
 

@@ -1,7 +1,5 @@
 """What an embedding program adds to a node's configuration."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Callable, Coroutine, Mapping

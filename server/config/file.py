@@ -4,8 +4,6 @@ Precedence for ``SECTIONS``: ``--set section.key=value``, ``FENCEPOST_SECTION_KE
 paths start at the file's directory, or at the working directory for flags and environment variables.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Mapping, Sequence

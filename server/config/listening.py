@@ -4,8 +4,6 @@ Debian and Ubuntu map a machine's own name to 127.0.1.1. A node that listens on 
 machine, although the name leads every other machine to the right address.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Callable, Mapping, Sequence

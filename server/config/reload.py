@@ -4,13 +4,11 @@ Whatever can fail or block (reading files, importing handlers, making adapters) 
 is then applied in one step on the node's loop, so a change is applied completely or not at all.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, field, replace
-from typing import Any, TypeVar
+from typing import Any
 
 from ...api.method import serves
 from ...api.reload import Reloaded, ReloadNode
@@ -29,7 +27,6 @@ from .extensions import Extensions
 from .file import load
 from .settings import NodeConfiguration, definitions_digest
 
-T = TypeVar("T")
 Secrets = dict[str, tuple[str, ...]]
 """The contents of the secret files of each resource and source."""
 
@@ -330,13 +327,13 @@ class Reloader:
             self._secret_errors.pop(part, None)
             _LOG.info("secret_changed", part=part)
 
-    def _spawn(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+    def _spawn[T](self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         task = asyncio.get_running_loop().create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
         return task
 
-    async def _blocking(self, work: Callable[[], T]) -> T:
+    async def _blocking[T](self, work: Callable[[], T]) -> T:
         return await asyncio.to_thread(work) if self._extensions.platform.threads else work()
 
 

@@ -4,8 +4,6 @@ Each field declares its key, unit, default and help. :mod:`.file` loads them fro
 Durations are in nanoseconds and sizes in bytes.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Mapping
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Serves ``cluster.allow``: watches the targets for signs of a living cluster, and then stores the permits."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import partial
 

@@ -7,8 +7,6 @@ Nothing shows where a Python handler sends its calls, or which account a secret 
 wrong settings usually gets all of them. So such a resource is used only while the databases are the allowed ones.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from typing import NamedTuple

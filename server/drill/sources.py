@@ -1,7 +1,5 @@
 """Lets the relays of a drill reach only the tables that are allowed."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from inspect import iscoroutinefunction

@@ -1,7 +1,5 @@
 """Watches a database for a cluster that is at work there, before a drill or a held cluster may use it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 

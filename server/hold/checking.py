@@ -4,8 +4,6 @@ Unlike a drill, a held cluster is meant for the database that its backup knows. 
 sessions of the old cluster may linger there. So the check looks only for a cluster that is using this source.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from ...api.hold import SourceCheck

@@ -4,8 +4,6 @@ The list errs on the side of naming too much: a limit, a horizon or a blocked la
 the follow-ups of commands that end after the release.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping, Sequence
 from itertools import chain

@@ -1,7 +1,5 @@
 """Reads the rows that a held cluster will take from a source after its release. It neither claims nor writes."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Collection
 from contextlib import aclosing
 from typing import NamedTuple
@@ -39,7 +37,7 @@ class SourceReader:
         self._keeps &= self._state.can_keep
         self.cancelled = {name for _, name, _ in await self._table.cancellations(again=True)}
 
-    async def rows(self, only: str = "") -> AsyncGenerator[Coming, None]:
+    async def rows(self, only: str = "") -> AsyncGenerator[Coming]:
         """The kept rows, and then those that wait in the table. With ``only``, just the rows with that id."""
         last, after, offered = None, FIRST_ID, set(self._state.offered)
         kept_cancels = set[str]()  # A kept cancellation does not affect a later row with the same id.

@@ -3,8 +3,6 @@
 The status page gets the latest of the dry runs that are made on its behalf, however many viewers it has.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection, Sequence
 from contextlib import AsyncExitStack

@@ -3,8 +3,6 @@
 The command is entered in the log and cancelled. After the release, the relay takes the row for a repeat.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ Only databases show their users. A database that has a source is left to that so
 because it does not mistake the lingering session of a lost machine for a living cluster.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Container, Mapping
 from contextlib import suppress

@@ -5,8 +5,6 @@ incarnation that wrote it. Each node also notes the release in its ``identity`` 
 before it has applied the log, and older versions of fencepost accept the directory again.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from ...base.errors import WrongState

@@ -1,7 +1,5 @@
 """A node's ASGI application: the API, the probes and the status page."""
 
-from __future__ import annotations
-
 from functools import lru_cache, partial
 from typing import Any
 

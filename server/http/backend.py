@@ -3,8 +3,6 @@
 This node's access gate checks every request first. The leader authorizes and audits a forwarded request again.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator, Callable
@@ -14,7 +12,7 @@ from functools import partial
 from typing import Any, cast
 
 from ...api.local_connection import LocalConnection
-from ...api.method import TIMEOUT_S, Query, R, Request
+from ...api.method import TIMEOUT_S, Query, Request
 from ...base.errors import (
     Busy,
     FencepostError,
@@ -232,7 +230,7 @@ class Session:
         self.backend.node.require_running()
         return LocalConnection(self.handler, self.backend.node.loop.event_loop).call(request)
 
-    async def ask(self, request: Request[R]) -> R:
+    async def ask[R](self, request: Request[R]) -> R:
         """This node's reply, or the leader's if this node cannot give one."""
         if request.method.consistency is not None:
             return await self._read(cast("Query[R]", request))
@@ -241,7 +239,7 @@ class Session:
         async with self.backend.client(self) as client:
             return await client.ask(request, timeout_s=TIMEOUT_S + 1)
 
-    async def _read(self, query: Query[R]) -> R:
+    async def _read[R](self, query: Query[R]) -> R:
         backend, stale = self.backend, (query.consistency or query.method.consistency) is Consistency.STALE
         try:
             async with asyncio.timeout(READ_TIMEOUT_S), nullcontext() if stale else backend.confirmed_reads:
@@ -257,7 +255,7 @@ class Session:
                 raise Busy(f"the read was not served within {READ_TIMEOUT_S:g} s", next_step="retry") from None
             raise NoLeader("no leader confirmed the read", next_step="retry, or use ?consistency=stale") from None
 
-    async def prefer_leader(self, query: Query[R], own: R) -> R:
+    async def prefer_leader[R](self, query: Query[R], own: R) -> R:
         """Ask the leader a query that this node has already answered with ``own``. Returns ``own`` if that fails."""
         node = self.backend.node
         if node.raft.leader != node.identity.node_id:
@@ -266,7 +264,7 @@ class Session:
                     return await client.ask(query, timeout_s=PEER_TIMEOUT_S)
         return own
 
-    async def read_all(self, query: Query[R]) -> tuple[R, dict[str, R | FencepostError]]:
+    async def read_all[R](self, query: Query[R]) -> tuple[R, dict[str, R | FencepostError]]:
         """This node's reply, and the reply or error of each other member."""
         own, node = await self._read(query), self.backend.node
         peers = [each for each in node.raft.configuration.members if each != node.identity.node_id]

@@ -1,7 +1,5 @@
 """Identifies callers, and rejects strangers and other sites' pages. The access gate checks rights."""
 
-from __future__ import annotations
-
 from starlette.types import Scope
 
 from ...base.principal import TOKEN_PREFIX, Unauthenticated

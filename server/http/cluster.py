@@ -1,7 +1,5 @@
 """The routes for the cluster's state, events and leadership."""
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import re

@@ -1,7 +1,5 @@
 """The routes for commands."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """The route for what a database has lost by going back in time."""
 
-from __future__ import annotations
-
 from typing import Annotated, Any, Literal
 
 from msgspec import Meta

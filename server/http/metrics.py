@@ -1,7 +1,5 @@
 """Prometheus metrics, read from the node's state on its loop at each scrape."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from functools import partial

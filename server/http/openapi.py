@@ -1,7 +1,5 @@
 """Generates the OpenAPI document from the declared routes."""
 
-from __future__ import annotations
-
 import inspect
 import re
 from collections.abc import Sequence

@@ -1,13 +1,8 @@
 """Limits the share of the node's time that expensive requests take, so that Raft keeps running."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable
-from typing import TypeVar
-
-T = TypeVar("T")
 
 _BURST_S = 0.005
 
@@ -20,13 +15,13 @@ class Pacer:
         self._lock = asyncio.Lock()
         self._free_at = 0.0
 
-    async def run(self, work: Callable[[], T], *, on_thread: bool = False) -> T:
+    async def run[T](self, work: Callable[[], T], *, on_thread: bool = False) -> T:
         async with self._lock:
             if (pause_s := self._free_at - time.monotonic()) > _BURST_S:
                 await asyncio.sleep(pause_s)
             return await asyncio.to_thread(self._timed, work) if on_thread else self._timed(work)
 
-    def _timed(self, work: Callable[[], T]) -> T:
+    def _timed[T](self, work: Callable[[], T]) -> T:
         """Measure elapsed time, not CPU time: on a busy machine the node may get only a fraction of a CPU."""
         start = time.monotonic()
         try:

@@ -5,8 +5,6 @@ parsed, routed and authenticated, so only the idempotency key and the body are r
 every command.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from ...base.errors import FencepostError

@@ -1,7 +1,5 @@
 """The routes for resources."""
 
-from __future__ import annotations
-
 from ...api import resources as api
 from .commands import Note
 from .routes import Route

@@ -1,7 +1,5 @@
 """What the API's routes share: their declaration, the decoding of requests and the encoding of responses."""
 
-from __future__ import annotations
-
 import gzip
 import io
 import re
@@ -10,7 +8,7 @@ from codecs import BOM_UTF8
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from functools import lru_cache, partial
-from typing import Annotated, Any, NamedTuple, TypeVar, get_origin
+from typing import Annotated, Any, NamedTuple, get_origin
 from urllib.parse import parse_qs, quote
 
 import msgspec
@@ -18,14 +16,12 @@ from msgspec import Meta, Struct
 from starlette.requests import ClientDisconnect
 from starlette.types import Receive, Scope
 
-from ...api.method import TIMEOUT_MAX_S, R, Request
+from ...api.method import TIMEOUT_MAX_S, Request
 from ...base import values
 from ...base.errors import CommandInvalid, FencepostError, Outcome
 from ...base.settings import parse_duration
 from ...transport.http.messages import JSON, HttpAnswer, problem, problem_of
 from .backend import Backend, Session
-
-T = TypeVar("T")
 
 BODY_BYTES_MAX = 4 << 20
 """The size limit for a request body. A compressed body must meet the limit both before and after decompression."""
@@ -131,7 +127,7 @@ class ApiRequest:
     query: Any
     data: bytes
 
-    async def parse(self, parser: Callable[[bytes], T], data: bytes, inline_bytes: int = _INLINE_BYTES) -> T:
+    async def parse[T](self, parser: Callable[[bytes], T], data: bytes, inline_bytes: int = _INLINE_BYTES) -> T:
         if len(data) <= inline_bytes:
             return parser(data)
         if len(data) <= _ON_LOOP_BYTES:
@@ -146,7 +142,7 @@ class ApiRequest:
             found.update(zip(each.__struct_encode_fields__, msgspec.structs.astuple(each), strict=True))
         return found
 
-    async def ask(self, request: type[Request[R]], **more: Any) -> R:
+    async def ask[R](self, request: type[Request[R]], **more: Any) -> R:
         """Call the admin method that takes these parameters."""
         return await self.session.ask(request.parse(await self.parameters() | more))
 
@@ -197,7 +193,7 @@ def _unpack(data: bytes) -> bytes:
     return data
 
 
-def decode(data: bytes, model: type[T]) -> T:
+def decode[T](data: bytes, model: type[T]) -> T:
     try:
         value = values.parse(data)
         # Only the slower parser detects duplicate keys. A duplicate key disappears in parsing, so the re-encoded value
@@ -236,7 +232,7 @@ def stored_value(data: bytes) -> Any:
     """Prepare a stored payload or result for :func:`encode`: valid JSON is embedded as is, anything else as text."""
     try:
         return msgspec.Raw(msgspec.json.format(data.decode(), indent=-1)) if data else None
-    except (ValueError, msgspec.DecodeError, RecursionError):
+    except ValueError, msgspec.DecodeError, RecursionError:
         return data.decode("utf-8", "backslashreplace")
 
 

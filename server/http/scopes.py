@@ -1,7 +1,5 @@
 """The routes for scopes. No node keeps a session for a holder, so each request may go to any node."""
 
-from __future__ import annotations
-
 import hashlib
 import math
 import secrets

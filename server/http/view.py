@@ -1,7 +1,5 @@
 """A node's leadership and readiness, for the probes."""
 
-from __future__ import annotations
-
 from ...api.status import Check
 from ...transport.http.probes import LeaderInfo
 from ..assembly import WiredNode

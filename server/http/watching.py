@@ -1,7 +1,5 @@
 """Wakes the requests that wait for a command to end."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager

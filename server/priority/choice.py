@@ -1,7 +1,5 @@
 """Chooses the voter that a leader prefers as its successor. These are pure functions of what the leader knows."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from typing import NamedTuple
 

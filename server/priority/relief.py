@@ -4,8 +4,6 @@ A fault that every node has, such as wrong SQL, moves nothing. The leader acts o
 problem, and chooses a voter whose configuration has none, so leadership does not come back for the same reason.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from ...api.cluster import TransferLeader

@@ -1,7 +1,5 @@
 """Finds out whether a follower reaches the resources and sources that it would need as the leader."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from ...base.logs import get_logger

@@ -4,8 +4,6 @@ Elections ignore priorities, so no priority can delay one. Every node counts the
 count outlasts the changes of leader that cause them. While no member has a priority, nothing is sent or done.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Mapping
 from functools import partial

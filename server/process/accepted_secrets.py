@@ -1,7 +1,5 @@
 """The secrets that a worker or a proxy accepts from its callers."""
 
-from __future__ import annotations
-
 import time
 
 from ...base.logs import get_logger

@@ -1,7 +1,5 @@
 """A process dedicated to one node: interpreter settings, signals and exit code."""
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import gc

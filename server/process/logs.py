@@ -1,7 +1,5 @@
 """Logging of the command line's own processes: to stderr, pretty on a terminal, JSON lines otherwise."""
 
-from __future__ import annotations
-
 import atexit
 import io
 import logging

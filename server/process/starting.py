@@ -7,21 +7,17 @@ certificate gives that code only if the user has asked for a wait, because scrip
 A start that is told not to wait reports all of them as the errors of configuration that they then are.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import inspect
 import socket
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Any, TypeVar, overload
+from typing import Any, overload
 
 from ...base.errors import ConfigurationError, DirectoryEmpty, FencepostError, TlsFailed
 from ...base.logs import get_logger
 from ...resources.common.secret_files import file_contents, read_secret, secret_files
-
-T = TypeVar("T")
 
 RETRY_S = 0.1
 START_WAIT_S = 10.0
@@ -39,10 +35,10 @@ class Patience:
         self.stop = stop or asyncio.Event()
 
     @overload
-    async def retry(self, step: Callable[[], Awaitable[T]], *, secrets_of: object = None) -> T: ...
+    async def retry[T](self, step: Callable[[], Awaitable[T]], *, secrets_of: object = None) -> T: ...
 
     @overload
-    async def retry(self, step: Callable[[], T], *, secrets_of: object = None) -> T: ...
+    async def retry[T](self, step: Callable[[], T], *, secrets_of: object = None) -> T: ...
 
     async def retry(self, step: Callable[[], Any], *, secrets_of: object = None) -> Any:
         """Return the result of ``step``. It must leave nothing behind when it fails for a cause that may pass.

@@ -1,7 +1,5 @@
 """Standard error of a server process. A slow or missing reader loses log lines, but never blocks the process."""
 
-from __future__ import annotations
-
 import io
 import os
 import select

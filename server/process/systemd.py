@@ -1,7 +1,5 @@
 """Readiness and watchdog notifications for systemd, as specified in sd_notify(3)."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

@@ -1,7 +1,5 @@
 """Exports spans from fencepost's own processes. A program that embeds a node sets up OpenTelemetry itself."""
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Callable, Iterator

@@ -6,8 +6,6 @@ deposed leader's request therefore cannot take effect after its successor's, unl
 that the proxy has timed out.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import hashlib

@@ -1,7 +1,5 @@
 """Assembles and runs a proxy process."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import time

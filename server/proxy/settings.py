@@ -1,7 +1,5 @@
 """The ``[proxy]`` table of a configuration file."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ One durable transaction checks the token, deduplicates the request and records i
 was sent but has no outcome is in doubt, since the API may have executed it. Only one process may hold the file.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import sqlite3

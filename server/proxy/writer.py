@@ -1,15 +1,11 @@
 """Group commit for the fence file: calls that arrive during one transaction share the next transaction."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from ...resources.common.adapter import ResourceThread
 from .store import ProxyStore
-
-T = TypeVar("T")
 
 BATCH_MAX = 256
 
@@ -24,7 +20,7 @@ class Writer:
         self._waiting: list[tuple[Callable[[], Any], asyncio.Future[Any]]] = []
         self._task: asyncio.Task[None] | None = None
 
-    async def __call__(self, work: Callable[[], T]) -> T:
+    async def __call__[T](self, work: Callable[[], T]) -> T:
         """Raises what ``work`` raises, and ``sqlite3.Error``."""
         loop = asyncio.get_running_loop()
         answer: asyncio.Future[T] = loop.create_future()

@@ -5,8 +5,6 @@ A developer's databases outlive the node, and remember its cluster id and fencin
 A directory that is kept may come to serve a real application, so the incarnation's last digits say whether it is kept.
 """
 
-from __future__ import annotations
-
 from ..table import Owner, SourceState
 
 DISPOSABLE = "fencepost-disposable"

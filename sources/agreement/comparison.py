@@ -1,7 +1,5 @@
 """The rules that compare a source's claim and stamp with the log's record of that source. ``stamps`` explains both."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 

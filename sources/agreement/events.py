@@ -1,7 +1,5 @@
 """The state, the events and the actions of :func:`~.step.step`. They hold kinds, ids and numbers, and no sentences."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from enum import Enum, auto
 

@@ -1,10 +1,8 @@
 """Carries out the actions of ``step`` for one relay: the comparison of its table with the log, and then the stamps."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection, Coroutine, Iterable, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from ...base.errors import ConfigurationError, NotLeader, WrongCluster
 from ...outbox.capabilities import overlooks_repeats
@@ -37,8 +35,6 @@ from .gate import AgreementGate
 from .row_check import RowCheck
 from .step import step
 from .store import CounterpartStore
-
-T = TypeVar("T")
 
 POLL_S = 0.05
 REFRESH_S = 1.0
@@ -115,7 +111,7 @@ class Exchange:
                         await self.settle(table, [], [], stamp := await self.issue(table, 0))
                         if table.stamp.incarnation != stamp.incarnation:
                             raise TableChanged  # The stamp was not stored, because SQLite was locked.
-        except (TableChanged, NotLeader):  # These are no outage of the source, so they are not reported as one.
+        except TableChanged, NotLeader:  # These are no outage of the source, so they are not reported as one.
             raise
         except Exception:
             self._node_loop.call_soon_threadsafe(self._compared, started_ns, False)
@@ -199,7 +195,7 @@ class Exchange:
             more = await self._on_node(self._may_prune) and await self._pruner.step(table)
             self._prune_at = now if more else now + max(PRUNE_S, pause_s(self.keep_ns))
 
-    async def _on_node(self, work: Callable[..., Coroutine[Any, Any, T]], *arguments: Any) -> T:
+    async def _on_node[T](self, work: Callable[..., Coroutine[Any, Any, T]], *arguments: Any) -> T:
         return await run_on(self._node_loop, work, *arguments)
 
     # -- on the node's loop -----------------------------------------------------------------------

@@ -1,7 +1,5 @@
 """Answers the questions of the dispatcher, the client service and the relays by asking ``step``, on the node's loop."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Collection
 
 from ...base.errors import OperationIdReused

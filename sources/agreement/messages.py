@@ -1,7 +1,5 @@
 """Turns the facts that ``step`` yields into sentences. The tests follow each remedy here to a cluster that works."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """What the gate and the repairs may ask of the running relays, on the node's loop."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 

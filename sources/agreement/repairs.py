@@ -7,11 +7,8 @@ A redone handler may enqueue rows again that were lost with its effect. Their co
 their own lost effects can be redone. So a redo goes on after its reply, and lists and acceptances wait for its end.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from collections.abc import Callable, Collection, Generator, Iterator
-from typing import TypeVar
 
 from ...api.losses import (
     LISTED_MAX,
@@ -46,8 +43,7 @@ from .relays import Relays
 from .step import sources_with_lost_rows, step
 from .store import CounterpartStore
 
-T = TypeVar("T")
-_Repair = Generator[list[OutboxEntry] | None, None, T]
+type _Repair[T] = Generator[list[OutboxEntry] | None, None, T]
 """Yields the entries to commit before it goes on, or None for a pause."""
 
 EXAMINED_MAX = 10_000

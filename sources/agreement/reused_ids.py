@@ -5,8 +5,6 @@ database has given out again. Other work needs another idempotency key. So its r
 the application's cancellations of the original id reach too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from ...outbox.state.codec import Losses

@@ -4,11 +4,8 @@ A row is deleted only together with a stamp that was issued after the row was re
 still in the table, or the database has lost the transaction that inserted it.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from itertools import islice
-from typing import TypeVar
 
 from ...outbox.dispatch.sources import Leadership
 from ...outbox.state.command_state import CommandState
@@ -23,8 +20,6 @@ from ..rows import note_of_source
 from ..table import Table, TableChanged, run_on
 from .events import CheckRows, Event, LossesReviewed, RowsChecked
 from .store import CounterpartStore
-
-T = TypeVar("T")
 
 SCANNED_AT_ONCE = 1000
 
@@ -70,7 +65,7 @@ class RowCheck:
     async def _decide(self, event: Event) -> None:
         await run_on(self._records.loop.event_loop, self._records.decide, self._tenure, event)
 
-    async def _on_node(self, pages: Iterator[T]) -> AsyncIterator[T]:
+    async def _on_node[T](self, pages: Iterator[T]) -> AsyncIterator[T]:
         async def turn() -> T | None:
             return next(pages, None)
 

@@ -6,8 +6,6 @@ these are, because a new leader may be unable to reach them. Its record has the 
 as ``accepted``.
 """
 
-from __future__ import annotations
-
 from ...raft.node.apply.counterparts import Counterpart
 from .events import Action, LedgerAnswered, LogState, Refuse, Store, Why, server_key, source_key
 

@@ -11,8 +11,6 @@ Each step begins when the one before it is durable. Whatever crashes, ``confirme
 unless one side has gone back in time.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from ...raft.node.apply.counterparts import Forgetting

@@ -1,7 +1,5 @@
 """The pure function that decides what halts or waits when the log or a database has gone back in time."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -4,8 +4,6 @@ A leader that was deposed without knowing it sees its successor's stamps and tok
 cannot commit an entry that it proposes after seeing them. So a disagreement counts only once it is committed.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """Executes a guard on the caller's own connection. Drivers are recognised by name, so none has to be installed."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterator
 from contextlib import closing, contextmanager

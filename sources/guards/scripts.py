@@ -4,8 +4,6 @@ Both scripts apply the rule of ``check_fence``. Their error messages end with th
 :data:`REFUSAL` matches.
 """
 
-from __future__ import annotations
-
 import re
 
 from ...resources.postgres.definers import hand_over, revoke_triggers

@@ -1,7 +1,5 @@
 """How a scope's token reaches a guard, and how it is compared there."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from typing import Any

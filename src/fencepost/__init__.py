@@ -1,13 +1,117 @@
 """fencepost: a Raft log that carries a replicated outbox, fenced at the resource.
 
 The names listed here are the public ones; everything else may change. They are loaded when first used, so that
-``import fencepost`` costs nothing and brings in nothing. Type checkers and editors find them in ``__init__.pyi``.
+``import fencepost`` costs nothing and brings in nothing.
 """
 
-from __future__ import annotations
-
 import os.path
-from importlib import import_module
+
+lazy from .api.commands import CommandDecision, CommandDetail, CommandSummary, FollowUpLink, Transition
+lazy from .api.hold import Released
+lazy from .api.members import Member, Membership
+lazy from .api.proposals.codec import Codec
+lazy from .api.proposals.envelope import ProposalRetention
+lazy from .api.records import LogInfo
+lazy from .api.status import Status
+lazy from .application.definitions import Retry
+lazy from .application.effects import Effect
+lazy from .application.ending import Ending
+lazy from .application.handle import Handle
+lazy from .application.migrations import add_tables
+lazy from .application.outbox import Outbox
+lazy from .application.worker.app import Worker
+lazy from .base.errors import (
+    Busy,
+    ChangeRefused,
+    ClientError,
+    ClusterMismatch,
+    CommandFailed,
+    CommandInvalid,
+    ConfigurationError,
+    DuplicateGeneration,
+    FenceError,
+    FencepostError,
+    FieldUnknown,
+    HandshakeRefused,
+    LeadershipLost,
+    LeaseLost,
+    LogRewound,
+    MachineTooOld,
+    ModeRefused,
+    ModeUnsupported,
+    NoEndpoint,
+    NoLeader,
+    NotCaughtUp,
+    NotFound,
+    NotLeader,
+    OffsetConflict,
+    OperationIdExpired,
+    OperationIdReused,
+    Outcome,
+    OutcomeUnknown,
+    ProposalAbandoned,
+    ProposalRejected,
+    RecordsTruncated,
+    ResourceUnavailable,
+    ResultLost,
+    ScopeHeld,
+    SnapshotFailed,
+    StaleLeader,
+    StateMismatch,
+    StorageError,
+    TlsFailed,
+    TokenMissing,
+    TooLarge,
+    TransferRefused,
+    TransportError,
+    WrongCluster,
+    WrongState,
+)
+lazy from .base.principal import PermissionDenied, Unauthenticated
+lazy from .base.token import FencingToken
+lazy from .base.values import ExactNumber
+lazy from .client.api import Client
+lazy from .client.backup import Backup
+lazy from .client.command import Command
+lazy from .client.holder import Leader
+lazy from .client.lease import LeaseState
+lazy from .client.log.client import LogClient
+lazy from .client.log.reading import Record
+lazy from .client.log.sync import SyncLog
+lazy from .client.proposed import Proposed
+lazy from .client.sync import SyncClient
+lazy from .client.sync_holder import SyncLeader
+lazy from .django.backend.public import add_django_functions, django_migration, with_django
+lazy from .embedded.log.log import Log
+lazy from .embedded.node import Node
+lazy from .embedded.settings import NodeSettings
+lazy from .embedded.single import SingleNode
+lazy from .leases.state.token import ScopeToken
+lazy from .machines.protocols import ApplyContext, DiskStateMachine, StateMachine
+lazy from .machines.sqlite.alchemy.public import alembic_upgrade, schema_sql, with_session
+lazy from .machines.sqlite.machine import SqliteMachine
+lazy from .outbox.handlers import ClaimContext, EffectContext, Permanent, Retryable
+lazy from .outbox.requests import Answer, AnswerStatus, Wait
+lazy from .outbox.resource import (
+    Attempt,
+    AttemptOutcome,
+    AttemptStatus,
+    Fence,
+    Guarantee,
+    QueryResult,
+    QueryStatus,
+    Resource,
+)
+lazy from .outbox.state.command_state import CommandState
+lazy from .outbox.state.on_end import OnEnd
+lazy from .outbox.status import Finding, Health, HealthState, Paused, Severity
+lazy from .raft.core.level import LevelTooLow, UpgradeRefused
+lazy from .resources.python.adapter import PythonEffect, PythonResource
+lazy from .server.calls.enqueued_commands import EnqueuedCommand
+lazy from .server.config.settings import TlsSettings
+lazy from .server.values import Applied, Committed, Leadership, LogEntry, NodeStatus
+lazy from .sources.enqueue import enqueue, enqueue_async, enqueue_cancel, enqueue_cancel_async
+lazy from .transport.tls.credentials import Credentials
 
 # One stat. Without it the first import from a link that git could not make ends in "No module
 # named 'fencepost.raft'", which says nothing about the cause.
@@ -19,125 +123,138 @@ if os.path.isfile(os.path.join(os.path.dirname(__file__), "raft")):
 
 __version__ = "0.8.0"
 
-_NAMES_BY_MODULE = {
-    ".api.commands": ["CommandDecision", "CommandDetail", "CommandSummary", "FollowUpLink", "Transition"],
-    ".api.hold": ["Released"],
-    ".api.members": ["Member", "Membership"],
-    ".api.records": ["LogInfo"],
-    ".api.status": ["Status"],
-    ".base.errors": [
-        "Busy",
-        "ChangeRefused",
-        "ClientError",
-        "ClusterMismatch",
-        "CommandFailed",
-        "CommandInvalid",
-        "ConfigurationError",
-        "DuplicateGeneration",
-        "FenceError",
-        "FencepostError",
-        "FieldUnknown",
-        "HandshakeRefused",
-        "LeadershipLost",
-        "LeaseLost",
-        "LogRewound",
-        "MachineTooOld",
-        "ModeRefused",
-        "ModeUnsupported",
-        "NoEndpoint",
-        "NoLeader",
-        "NotCaughtUp",
-        "NotFound",
-        "NotLeader",
-        "OffsetConflict",
-        "OperationIdExpired",
-        "OperationIdReused",
-        "Outcome",
-        "OutcomeUnknown",
-        "ProposalAbandoned",
-        "ProposalRejected",
-        "RecordsTruncated",
-        "ResourceUnavailable",
-        "ResultLost",
-        "ScopeHeld",
-        "SnapshotFailed",
-        "StaleLeader",
-        "StateMismatch",
-        "StorageError",
-        "TlsFailed",
-        "TokenMissing",
-        "TooLarge",
-        "TransferRefused",
-        "TransportError",
-        "WrongCluster",
-        "WrongState",
-    ],
-    ".base.principal": ["PermissionDenied", "Unauthenticated"],
-    ".base.token": ["FencingToken"],
-    ".base.values": ["ExactNumber"],
-    ".django.backend.public": ["add_django_functions", "django_migration", "with_django"],
-    ".leases.state.token": ["ScopeToken"],
-    ".outbox.handlers": ["ClaimContext", "EffectContext", "Permanent", "Retryable"],
-    ".outbox.requests": ["Answer", "AnswerStatus", "Wait"],
-    ".outbox.resource": [
-        "Attempt",
-        "AttemptOutcome",
-        "AttemptStatus",
-        "Fence",
-        "Guarantee",
-        "QueryResult",
-        "QueryStatus",
-        "Resource",
-    ],
-    ".outbox.state.command_state": ["CommandState"],
-    ".outbox.state.on_end": ["OnEnd"],
-    ".outbox.status": ["Finding", "Health", "HealthState", "Paused", "Severity"],
-    ".raft.core.level": ["LevelTooLow", "UpgradeRefused"],
-    ".resources.python.adapter": ["PythonEffect", "PythonResource"],
-    ".application.definitions": ["Retry"],
-    ".application.effects": ["Effect"],
-    ".application.ending": ["Ending"],
-    ".application.handle": ["Handle"],
-    ".application.migrations": ["add_tables"],
-    ".application.outbox": ["Outbox"],
-    ".embedded.single": ["SingleNode"],
-    ".application.worker.app": ["Worker"],
-    ".server.config.settings": ["TlsSettings"],
-    ".server.calls.enqueued_commands": ["EnqueuedCommand"],
-    ".api.proposals.codec": ["Codec"],
-    ".api.proposals.envelope": ["ProposalRetention"],
-    ".embedded.log.log": ["Log"],
-    ".embedded.node": ["Node"],
-    ".machines.protocols": ["ApplyContext", "DiskStateMachine", "StateMachine"],
-    ".embedded.settings": ["NodeSettings"],
-    ".machines.sqlite.alchemy.public": ["alembic_upgrade", "schema_sql", "with_session"],
-    ".machines.sqlite.machine": ["SqliteMachine"],
-    ".server.values": ["Applied", "Committed", "Leadership", "LogEntry", "NodeStatus"],
-    ".sources.enqueue": ["enqueue", "enqueue_async", "enqueue_cancel", "enqueue_cancel_async"],
-    ".client.api": ["Client"],
-    ".client.backup": ["Backup"],
-    ".client.command": ["Command"],
-    ".client.holder": ["Leader"],
-    ".client.lease": ["LeaseState"],
-    ".client.log.client": ["LogClient"],
-    ".client.log.reading": ["Record"],
-    ".client.log.sync": ["SyncLog"],
-    ".client.proposed": ["Proposed"],
-    ".client.sync": ["SyncClient"],
-    ".client.sync_holder": ["SyncLeader"],
-    ".transport.tls.credentials": ["Credentials"],
-}
-_MODULE_OF = {name: module for module, names in _NAMES_BY_MODULE.items() for name in names}
-
-__all__ = sorted([*_MODULE_OF, "__version__"])
-
-
-def __getattr__(name: str) -> object:
-    if name not in _MODULE_OF:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    value = globals()[name] = getattr(import_module(_MODULE_OF[name], __name__), name)
-    return value
-
-
-def __dir__() -> list[str]:
-    return list(__all__)
+__all__ = [
+    "Answer",
+    "AnswerStatus",
+    "Applied",
+    "ApplyContext",
+    "Attempt",
+    "AttemptOutcome",
+    "AttemptStatus",
+    "Backup",
+    "Busy",
+    "ChangeRefused",
+    "ClaimContext",
+    "Client",
+    "ClientError",
+    "ClusterMismatch",
+    "Codec",
+    "Command",
+    "CommandDecision",
+    "CommandDetail",
+    "CommandFailed",
+    "CommandInvalid",
+    "CommandState",
+    "CommandSummary",
+    "Committed",
+    "ConfigurationError",
+    "Credentials",
+    "DiskStateMachine",
+    "DuplicateGeneration",
+    "Effect",
+    "EffectContext",
+    "Ending",
+    "EnqueuedCommand",
+    "ExactNumber",
+    "Fence",
+    "FenceError",
+    "FencepostError",
+    "FencingToken",
+    "FieldUnknown",
+    "Finding",
+    "FollowUpLink",
+    "Guarantee",
+    "Handle",
+    "HandshakeRefused",
+    "Health",
+    "HealthState",
+    "Leader",
+    "Leadership",
+    "LeadershipLost",
+    "LeaseLost",
+    "LeaseState",
+    "LevelTooLow",
+    "Log",
+    "LogClient",
+    "LogEntry",
+    "LogInfo",
+    "LogRewound",
+    "MachineTooOld",
+    "Member",
+    "Membership",
+    "ModeRefused",
+    "ModeUnsupported",
+    "NoEndpoint",
+    "NoLeader",
+    "Node",
+    "NodeSettings",
+    "NodeStatus",
+    "NotCaughtUp",
+    "NotFound",
+    "NotLeader",
+    "OffsetConflict",
+    "OnEnd",
+    "OperationIdExpired",
+    "OperationIdReused",
+    "Outbox",
+    "Outcome",
+    "OutcomeUnknown",
+    "Paused",
+    "Permanent",
+    "PermissionDenied",
+    "ProposalAbandoned",
+    "ProposalRejected",
+    "ProposalRetention",
+    "Proposed",
+    "PythonEffect",
+    "PythonResource",
+    "QueryResult",
+    "QueryStatus",
+    "Record",
+    "RecordsTruncated",
+    "Released",
+    "Resource",
+    "ResourceUnavailable",
+    "ResultLost",
+    "Retry",
+    "Retryable",
+    "ScopeHeld",
+    "ScopeToken",
+    "Severity",
+    "SingleNode",
+    "SnapshotFailed",
+    "SqliteMachine",
+    "StaleLeader",
+    "StateMachine",
+    "StateMismatch",
+    "Status",
+    "StorageError",
+    "SyncClient",
+    "SyncLeader",
+    "SyncLog",
+    "TlsFailed",
+    "TlsSettings",
+    "TokenMissing",
+    "TooLarge",
+    "TransferRefused",
+    "Transition",
+    "TransportError",
+    "Unauthenticated",
+    "UpgradeRefused",
+    "Wait",
+    "Worker",
+    "WrongCluster",
+    "WrongState",
+    "__version__",
+    "add_django_functions",
+    "add_tables",
+    "alembic_upgrade",
+    "django_migration",
+    "enqueue",
+    "enqueue_async",
+    "enqueue_cancel",
+    "enqueue_cancel_async",
+    "schema_sql",
+    "with_django",
+    "with_session",
+]

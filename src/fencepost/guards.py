@@ -5,8 +5,6 @@ with connection.transaction():
     connection.execute("UPDATE …")
 """
 
-from __future__ import annotations
-
 from .sources.guards.drivers import guard, guard_async
 from .sources.guards.tokens import environment_token, etcd_token, proxy_headers
 

@@ -15,8 +15,6 @@ checksum 0, and a trailer after the contents has their real values::
     magic "fenceend" | size u64 | CRC-32C u32
 """
 
-from __future__ import annotations
-
 import contextlib
 import io
 from collections.abc import Iterator
@@ -299,7 +297,7 @@ class BackupDraft:
         """A concurrent save to the same name replaces our temporary file with its own, possibly incomplete one."""
         try:
             self._ours = read_backup(self._disk, self._temporary).label == label
-        except (NotFound, SnapshotForeign, SnapshotDamaged, StorageFormatUnknown):
+        except NotFound, SnapshotForeign, SnapshotDamaged, StorageFormatUnknown:
             self._ours = False
         if not self._ours:
             raise SnapshotExists(

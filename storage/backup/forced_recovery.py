@@ -13,8 +13,6 @@ Each step is durable before the next, and a rerun after a crash skips completed 
 5. Remove ``recovering``.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Mapping
 from pathlib import Path

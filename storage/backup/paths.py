@@ -4,8 +4,6 @@ Only a regular file is replaced by a rename, and its owner and permissions are k
 or refused.
 """
 
-from __future__ import annotations
-
 import io
 import os
 import re

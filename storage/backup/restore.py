@@ -11,8 +11,6 @@ The new log is empty and continues after the snapshot, in its term and with no v
 came later, so the cluster is held, unless it is a drill.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Callable, Iterator, Mapping

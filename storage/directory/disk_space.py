@@ -1,11 +1,9 @@
 """Monitors free space on the log's disk, warns when it is low, and frees some when it runs out."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from ...base.errors import StorageFull
 from ...base.logs import get_logger
@@ -14,7 +12,6 @@ from ..log.spare import Spare
 from .reserve import Reserve
 
 _log = get_logger("fencepost.storage")
-_T = TypeVar("_T")
 
 DEFAULT_LOW_BYTES = 512 << 20
 MEASURE_EVERY_BYTES = 1 << 20
@@ -122,7 +119,7 @@ class DiskSpace:
         """Release the spare segment, or else the reserve. Returns whether anything was freed."""
         return self._spare.give_up() or self._reserve.give_up()
 
-    def retry_if_full(self, act: Callable[[], _T]) -> _T:
+    def retry_if_full[T](self, act: Callable[[], T]) -> T:
         """Call ``act``, which must be safe to repeat. Retries on StorageFull while space can be freed."""
         while True:
             try:

@@ -5,8 +5,6 @@ never been used, so formatting can safely start over after a crash. A restore us
 instead, and a node refuses to start while that file exists.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from pathlib import Path

@@ -17,8 +17,6 @@ returns with a wiped disk. The ``identity`` file is renamed into place last: if 
 directory whose formatting was interrupted is formatted again.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Callable, Iterator, Sequence

@@ -4,14 +4,11 @@ Recovering from a full disk needs space too: a restart updates the boot count, t
 manifest, and shutdown seals the log. The reserve is created at the first start, and again once there is ample space.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import threading
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
 
 from ...base.errors import StorageFull
 from ...base.logs import get_logger
@@ -22,7 +19,6 @@ from ..snapshots.files import parse_snapshot_name
 from ..statefiles import create_anew
 
 _log = get_logger("fencepost.storage")
-_T = TypeVar("_T")
 
 RESERVE = "reserve"
 RESERVE_BYTES = 4 << 20
@@ -102,7 +98,7 @@ class Reserve:
         )
         return True
 
-    def retry_if_full(self, act: Callable[[], _T]) -> _T:
+    def retry_if_full[T](self, act: Callable[[], T]) -> T:
         """Call ``act``, which must be safe to repeat. On StorageFull, retry as long as space can be freed."""
         while True:
             try:

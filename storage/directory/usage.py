@@ -1,7 +1,5 @@
 """How much of its disk a node's data takes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 

@@ -7,8 +7,6 @@ A crash leaves either the old chain or the new one. A new segment is synced, add
 An old one is durably removed from the manifest before it is deleted or recycled; leftovers are deleted later.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple

@@ -8,8 +8,6 @@ never move, so a point stays valid until its segment is deleted.
 Callers may request only durable, committed entries, which only compaction can remove.
 """
 
-from __future__ import annotations
-
 import threading
 from bisect import bisect_right
 from collections.abc import Iterator, Sequence

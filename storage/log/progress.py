@@ -1,7 +1,5 @@
 """Logs the progress of a long recovery."""
 
-from __future__ import annotations
-
 import os
 import time
 from pathlib import Path

@@ -22,8 +22,6 @@ Recovery reports corruption if the log ends before a recorded commit index. And 
 on open, on a clean close and after an idle second, so that the last record usually holds no entries.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 from struct import Struct
 from typing import NamedTuple

@@ -14,8 +14,6 @@ valid checksum is still rejected if it breaks a rule of Raft, for example by low
 truncating committed entries. ``FileLogStore.open`` syncs the files beforehand and removes a torn tail afterwards.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any, NamedTuple
 

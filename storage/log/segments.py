@@ -20,8 +20,6 @@ A segment is renamed into place only after its header is synced, and used only a
 durable (see ``chain``). A segment with an invalid header is therefore always corrupt, even if it is the last one.
 """
 
-from __future__ import annotations
-
 import contextlib
 from pathlib import Path
 from struct import Struct

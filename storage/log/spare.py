@@ -11,8 +11,6 @@ The spare has a temporary name, so every start deletes it, and its contents afte
 log only when it is given a header and renamed.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable
 from pathlib import Path

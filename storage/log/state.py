@@ -11,8 +11,6 @@ Only uncommitted entries are truncated, and only committed ones compacted. So a 
 truncation is not a valid starting point, but the next one is.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from ...raft.core.entry import Entry, HardState

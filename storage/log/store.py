@@ -5,8 +5,6 @@ acknowledged bytes are never overwritten. A crash while entries are being replac
 or the new one.
 """
 
-from __future__ import annotations
-
 import os
 import queue
 import threading

@@ -1,7 +1,5 @@
 """Measures how long the log takes to make a write durable. Every command waits for that at least twice."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 

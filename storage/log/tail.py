@@ -1,7 +1,5 @@
 """The write end of the log: appends records, starts new segments and trims old ones."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 An inconsistent write is a bug in the caller. On disk it would look like corruption at the next start.
 """
 
-from __future__ import annotations
-
 from ...raft.core.entry import HardState
 from ...raft.core.events import Persist
 from .segments import VOTE_BYTES_MAX

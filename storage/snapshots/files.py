@@ -16,8 +16,6 @@ Version 2 is written for contents with volumes, which lie in files of their own 
 The checksum covers only what is in this file: the catalog, which has the volumes' checksums, and the body.
 """
 
-from __future__ import annotations
-
 import contextlib
 from pathlib import Path
 from struct import Struct

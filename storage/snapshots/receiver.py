@@ -1,7 +1,5 @@
 """Stores a snapshot that arrives as a stream, skipping the volumes that are here already."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Protocol
 

@@ -7,8 +7,6 @@ would be unsafe: the entries between the two may be gone, and the node would for
 Older snapshots are kept only for transfers in progress and for operators.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path

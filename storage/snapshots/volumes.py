@@ -3,8 +3,6 @@
 A volume is synced before it is renamed into place, and is durable before any snapshot that refers to it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import closing, suppress
 from functools import partial

@@ -8,8 +8,6 @@ If the committed log is available, call ``settle`` on the history before ``check
 each operation with an unknown outcome took effect.
 """
 
-from __future__ import annotations
-
 from .explanation import Explanation, lines
 from .fence_properties import FenceProperty, Violation, violations
 from .history_file import History, parse_history, read_history

@@ -1,7 +1,5 @@
 """Explains an illegal history: the first result that cannot be linearized, and a valid order up to it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 

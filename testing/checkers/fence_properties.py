@@ -4,8 +4,6 @@ These checks are weaker than searching with ``models/fenced.py``, but take O(n l
 outcomes are interpreted in the resource's favor.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from enum import StrEnum
 from typing import NamedTuple

@@ -5,8 +5,6 @@ cas has ``from`` and ``to``, and an apply ``token`` and ``idem``, at the top lev
 ignored.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from math import isinf

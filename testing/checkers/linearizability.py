@@ -1,8 +1,6 @@
 """Checks linearizability key by key: a history is linearizable if and only if each object's subhistory is (Herlihy and
 Wing, "Linearizability", 1990, theorem 1)."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 

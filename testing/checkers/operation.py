@@ -1,7 +1,5 @@
 """One operation of a recorded history: its request, result and time interval."""
 
-from __future__ import annotations
-
 import json
 from enum import StrEnum
 from math import inf

@@ -15,8 +15,6 @@ Four optimizations prune the search without changing the verdict:
 The limit is a number of steps, so that the verdict is the same on every machine.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Sequence
 from enum import StrEnum
 from itertools import pairwise

@@ -7,8 +7,6 @@ update or a stale read.
 the whole history). Operations missing from the mapping, usually reads, are left unchanged.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Mapping, Sequence
 from enum import StrEnum
 from itertools import accumulate, pairwise

@@ -1,7 +1,5 @@
 """Rejects malformed histories, so that a recorder's bug is not reported as a violation."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 

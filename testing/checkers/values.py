@@ -4,8 +4,6 @@ In Python ``True == 1``, lists are unhashable, and a tuple of pairs could be an 
 confused such values would accept impossible results.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from enum import Enum
 

@@ -4,8 +4,6 @@ Each function yields one message for each problem. ``commands`` are the committe
 that has not succeeded may or may not have taken effect, so callers that expect all to succeed check that themselves.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 

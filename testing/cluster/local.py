@@ -4,8 +4,6 @@ Each node is started from its own TOML file, as a user would start it, and can b
 SIGCONT. The nodes never outlive this process, however it ends.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ctypes
@@ -21,14 +19,13 @@ import uuid
 import weakref
 from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from ...base.errors import CheckFailed, ConfigurationError, FencepostError
 from ...client.api import Client
 from ...server.config.cluster_files import CLIENT_PORT_OFFSET, HTTP_PORT_OFFSET, client_address, write_cluster
 from ...transport.tls.credentials import Credentials
 
-T = TypeVar("T")
 Status = dict[str, Any]
 """The result of a node's ``status`` call."""
 
@@ -125,7 +122,7 @@ def _hold(held: contextlib.ExitStack, port: int) -> bool:
     return True
 
 
-async def until(look: Callable[[], Awaitable[T | None]], *, within_s: float, what: str) -> T:
+async def until[T](look: Callable[[], Awaitable[T | None]], *, within_s: float, what: str) -> T:
     """Poll ``look`` until it returns a true value, and return that value. Raises CheckFailed on timeout."""
     deadline = time.monotonic() + within_s
     while True:
@@ -318,7 +315,7 @@ class NodeProcesses:
 
         await self._wait(look, within_s, f"index {index} applied")
 
-    async def _wait(self, look: Callable[[], Awaitable[T | None]], within_s: float, what: str) -> T:
+    async def _wait[T](self, look: Callable[[], Awaitable[T | None]], within_s: float, what: str) -> T:
         try:
             return await until(look, within_s=within_s, what=what)
         except CheckFailed as error:

@@ -1,7 +1,5 @@
 """Finds the committed entries in the logs of stopped nodes, and reports where the logs disagree."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from ...raft.core.entry import Entry

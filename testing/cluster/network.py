@@ -1,7 +1,5 @@
 """Links between local nodes that can be cut without privileges: each node dials its peers through a TCP relay."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Lists the fault scenarios (*cells*), and the guarantees to which each scenario applies."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial

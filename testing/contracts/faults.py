@@ -1,7 +1,5 @@
 """Fault scenarios about lost responses, and about queries for a command's outcome."""
 
-from __future__ import annotations
-
 from .node import Node, Status
 from .scenes import Scene, each_step, steps_of
 from .stage import ALL, DEDUPED, Findings, Setting, Stage

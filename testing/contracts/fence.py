@@ -1,7 +1,5 @@
 """Fault scenarios that check which tokens the fence accepts."""
 
-from __future__ import annotations
-
 from .node import Status
 from .stage import DEDUPED, FENCED, Findings, Setting, token
 

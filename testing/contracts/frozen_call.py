@@ -1,16 +1,12 @@
 """Runs other nodes while one node is frozen, then resumes the frozen node."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Generic, TypeVar
 
 from .node import PendingCall, Reply, Status
 
 Script = Callable[[], list[Reply]]
-T = TypeVar("T")
 
 
 @dataclass
@@ -47,7 +43,7 @@ def _all_done(replies: list[Reply]) -> bool:
     return all(each.status is Status.DONE for each in replies)
 
 
-class Background(Generic[T]):
+class Background[T]:
     """Runs a function on a daemon thread."""
 
     def __init__(self, work: Callable[[], T]) -> None:

@@ -4,8 +4,6 @@ The next leader runs while the node is frozen. If the frozen node's locks block 
 resumed or crashed, and the next leader retries.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import ExitStack
 

@@ -1,7 +1,5 @@
 """A test node: a handler or resource with its own thread and event loop, standing in for a process."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import queue

@@ -1,7 +1,5 @@
 """Fault scenarios in which a command is sent more than once."""
 
-from __future__ import annotations
-
 from .node import Status
 from .stage import ALL, DEDUPED, FENCED, LANE, Findings, Setting
 from .world import NotShown

@@ -1,7 +1,5 @@
 """The result of a contract run: a verdict for each fault scenario (*cell*), and the strongest guarantee shown."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import StrEnum
 

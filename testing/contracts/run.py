@@ -1,7 +1,5 @@
 """Runs all fault scenarios against a user's handler or resource."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Freezes a node before each line (*step*) that its handler executes, one line per run."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The fixtures of a fault scenario: fresh worlds, their nodes, and the violations found."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections.abc import Callable, Iterator, Sequence

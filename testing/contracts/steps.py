@@ -4,8 +4,6 @@ Trying every line finds races between a check and a write. A step is one line tr
 entirely in a server is a single step.
 """
 
-from __future__ import annotations
-
 import dis
 import os
 import sysconfig
@@ -47,11 +45,11 @@ class Files:
 @cache
 def _exits(code: CodeType) -> frozenset[int]:
     """Bytecode offsets at which a ``with`` block calls ``__exit__(None, None, None)``."""
-    steps = [each for each in dis.get_instructions(code) if each.opname not in ("CACHE", "PRECALL")]
+    steps = list(dis.get_instructions(code))
     found = set()
     for place in range(len(steps) - 3):
         nones, call = steps[place : place + 3], steps[place + 3]
-        if call.opname == "CALL" and all(each.opname == "LOAD_CONST" and each.argval is None for each in nones):
+        if call.opname == "CALL" and all(each.argrepr == "None" for each in nones):
             # Include the two preceding instructions: if the block ends in ``return``, they save the returned value.
             found |= {each.offset for each in (steps[max(0, place - 2) : place + 1])}
     return frozenset(found)

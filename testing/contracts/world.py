@@ -1,7 +1,5 @@
 """The interface that users implement to test a handler or resource."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager

@@ -7,8 +7,6 @@ cluster with any other id cannot be told from a real one, so it gives up its own
 A database that is unavailable is skipped here, because the node reports it.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from typing import Any

@@ -1,7 +1,5 @@
 """A cluster of embedded nodes in one process."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import shutil
@@ -11,7 +9,7 @@ import weakref
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, Generic, Self, TypeVar, overload
+from typing import Any, Self, overload
 
 from ...api.proposals.codec import Codec
 from ...api.proposals.envelope import ProposalRetention
@@ -31,16 +29,13 @@ from .factories import Factory, make_machine
 from .network import HOST, Network, NodeResolver
 from .simulator import running_simulator
 
-M = TypeVar("M")
-S = TypeVar("S", bound=AnyMachine[Any, Any] | Log[Any])
-
 POLL_S = 0.01
 WAIT_S = 30.0
 _TIMING = {"heartbeat_s": 0.05, "election_timeout_s": 0.3}
 _TIMING_TABLE = '\n[raft]\nheartbeat = "50ms"\nelection_timeout = "300ms"\n'
 
 
-class Cluster(Generic[M]):
+class Cluster[M]:
     """Nodes in this process, on free loopback ports. ``async with`` starts them all, and stops them at its end.
     A cluster that is created under :func:`simulate` runs on the simulator instead.
 
@@ -61,7 +56,9 @@ class Cluster(Generic[M]):
     """
 
     @overload
-    def __init__(self: Cluster[S], nodes: int | Sequence[str] = 3, *, machine: Factory[S], **options: Any) -> None: ...
+    def __init__[S: AnyMachine[Any, Any] | Log[Any]](
+        self: Cluster[S], nodes: int | Sequence[str] = 3, *, machine: Factory[S], **options: Any
+    ) -> None: ...
 
     @overload
     def __init__(self: Cluster[None], nodes: int | Sequence[str] = 3, **options: Any) -> None: ...
@@ -329,7 +326,7 @@ class Cluster(Generic[M]):
         while (leader := await self.leader(timeout_s=timeout_s)) != target:
             try:
                 await self.nodes[leader].transfer_leadership(target)
-            except (TransferRefused, NotLeader, OutcomeUnknown):
+            except TransferRefused, NotLeader, OutcomeUnknown:
                 if asyncio.get_running_loop().time() >= deadline:
                     raise
                 await asyncio.sleep(POLL_S)  # Give the cluster time to settle before the next try.

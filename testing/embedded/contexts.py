@@ -1,7 +1,5 @@
 """Contexts for calling a handler directly in a unit test."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping
 

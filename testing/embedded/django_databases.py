@@ -1,7 +1,5 @@
 """Points a source at the test database that Django has put in the place of the one that the source names."""
 
-from __future__ import annotations
-
 import os
 import sqlite3
 import sys

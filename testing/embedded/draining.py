@@ -1,7 +1,5 @@
 """Waits until a single node has nothing due, or says what is stuck."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack, suppress
 

@@ -1,18 +1,14 @@
 """Calls the function that makes a test's state machines."""
 
-from __future__ import annotations
-
-import inspect
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
 
-M = TypeVar("M")
+from ...base.signatures import signature_of
 
-Factory = Callable[[], M] | Callable[[Path], M]
+type Factory[M] = Callable[[], M] | Callable[[Path], M]
 
 
-def make_machine(factory: Callable[..., M], path: Path) -> M:
+def make_machine[M](factory: Callable[..., M], path: Path) -> M:
     """Call ``factory``, with ``path`` if it has a required parameter."""
     if not needs_argument(factory):
         return factory()
@@ -22,7 +18,7 @@ def make_machine(factory: Callable[..., M], path: Path) -> M:
 
 def needs_argument(factory: Callable[..., object]) -> bool:
     try:  # A decorator may supply the parameters of the function that it wraps.
-        inspect.signature(factory, follow_wrapped=False).bind()
+        signature_of(factory, follow_wrapped=False).bind()
     except TypeError:
         return True
     except ValueError:  # A compiled function may have no signature.

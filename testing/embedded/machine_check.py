@@ -1,7 +1,5 @@
 """Checks that a state machine is deterministic, and that it keeps the promises of its protocol."""
 
-from __future__ import annotations
-
 import os
 import pickle
 import subprocess
@@ -10,7 +8,7 @@ import tempfile
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar, overload
+from typing import Any, overload
 
 from ...api.proposals.codec import Codec, checked
 from ...api.proposals.envelope import Envelope, encode_envelope, encode_version
@@ -23,8 +21,6 @@ from ...machines.protocols import ContextMachine, DiskStateMachine, StateMachine
 from .checking import in_memory, on_disk
 from .checking.script import Script, Trace
 from .factories import Factory, make_machine, needs_argument
-
-M = TypeVar("M", bound=StateMachine[Any, Any] | ContextMachine[Any, Any])
 
 _IN_CHILD = "FENCEPOST_CHECKING_MACHINE"
 _OTHER_ZONES = {1: "EAST-13:45", 2: "WEST+10:30"}
@@ -43,7 +39,7 @@ with open(sys.argv[1], "wb") as file:
 
 
 @overload
-def check_state_machine(
+def check_state_machine[M: StateMachine[Any, Any] | ContextMachine[Any, Any]](
     make: Factory[M],
     examples: Iterable[Any],
     *,

@@ -4,8 +4,6 @@ Each node gets a resolver that points its outgoing connections at relays, so tha
 covers Raft traffic and the requests that a follower forwards to the leader. A test's own clients are not affected.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 from collections.abc import Collection, Iterable

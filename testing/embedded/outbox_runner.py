@@ -1,7 +1,5 @@
 """Runs an application's outbox in its tests, and moves its clock."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import time
@@ -11,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, ExitStack
 from dataclasses import replace
 from datetime import datetime, timedelta
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from ...api.commands import CommandSummary
 from ...application.definitions import source_of
@@ -24,8 +22,6 @@ from .claims import DISPOSABLE, free_source, in_use, take_ledger
 from .cluster import Cluster
 from .django_databases import in_test_database
 from .draining import Drain
-
-T = TypeVar("T")
 
 
 class OutboxRunner:
@@ -138,7 +134,7 @@ class OutboxRunner:
             self._travel.close()
             self._travel.enter_context(time_machine.travel(time_ns / 1e9 + 0.001))
 
-    def _run(self, work: Coroutine[Any, Any, T]) -> T:
+    def _run[T](self, work: Coroutine[Any, Any, T]) -> T:
         try:
             asyncio.get_running_loop()
         except RuntimeError:

@@ -3,8 +3,6 @@
 The nodes of a test cluster run on it unchanged, with their real transport, client and storage code.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 from collections.abc import Callable, Coroutine
@@ -14,7 +12,7 @@ from itertools import count
 from pathlib import Path
 from random import Random
 from types import SimpleNamespace
-from typing import Any, TypeVar
+from typing import Any
 
 from ...base.times import Duration, duration_ns
 from ...base.units import MILLISECOND, SECOND
@@ -27,8 +25,6 @@ from ..virtual.files.disk_workers import LogWriter, SimRunner
 from ..virtual.loop import SimLoop
 from ..virtual.sockets import Socket
 
-T = TypeVar("T")
-
 _LATENCY_NS = (MILLISECOND // 10, MILLISECOND // 2)
 _SYNC_NS = (MILLISECOND // 2, 2 * MILLISECOND)
 _UNTIMED_THREADS = ("fencepost-loading", "fencepost-initial-state", "fencepost-results")
@@ -36,7 +32,7 @@ _UNTIMED_THREADS = ("fencepost-loading", "fencepost-initial-state", "fencepost-r
 what users' existing seeds do."""
 
 
-def simulate(main: Coroutine[Any, Any, T], *, seed: int = 0, timeout_s: Duration = 3600) -> T:
+def simulate[T](main: Coroutine[Any, Any, T], *, seed: int = 0, timeout_s: Duration = 3600) -> T:
     """Run ``main`` as ``asyncio.run`` does, but on virtual time. A :class:`Cluster` that it creates is simulated.
 
     Waiting takes no real time. The ``seed`` decides all delays and election timeouts, so it repeats a run exactly. The
@@ -112,7 +108,7 @@ class Simulator(SimLoop):
             super().call_soon(callback, *args) if context is None else super().call_soon(context.run, callback, *args)
         )
 
-    def run_in_executor(self, executor: object, func: Callable[..., T], *args: Any) -> asyncio.Future[T]:  # type: ignore[override]  # The arguments are typed loosely.
+    def run_in_executor[T](self, executor: object, func: Callable[..., T], *args: Any) -> asyncio.Future[T]:  # type: ignore[override]  # The arguments are typed loosely.
         done: asyncio.Future[T] = self.create_future()
         try:
             done.set_result(func(*args))

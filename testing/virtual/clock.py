@@ -1,7 +1,5 @@
 """A node's monotonic clock and wall clock."""
 
-from __future__ import annotations
-
 from .agenda import Agenda
 
 WALL_CLOCK_NS = 1_700_000_000_000_000_000

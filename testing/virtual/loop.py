@@ -4,20 +4,16 @@ A thread is *hindered* while it is paused, blocked or slowed down. Its due callb
 their original order.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections import deque
 from collections.abc import Callable, Coroutine
 from contextvars import Context
-from typing import Any, TypeVar
+from typing import Any
 
 from .agenda import Agenda, Handle
 from .clock import SimClock
 from .violation import Violation
-
-T = TypeVar("T")
 
 TASKS_KEPT = 32
 """Finished tasks are pruned once there are more than this many."""
@@ -75,7 +71,7 @@ class SimLoop(asyncio.AbstractEventLoop):
     def create_future(self) -> asyncio.Future[Any]:
         return asyncio.Future(loop=self)
 
-    def create_task(  # type: ignore[override]  # Only the arguments in use.
+    def create_task[T](  # type: ignore[override]  # Only the arguments in use.
         self, coro: Coroutine[Any, Any, T], *, name: str | None = None, context: Context | None = None
     ) -> asyncio.Task[T]:
         task = asyncio.Task(coro, loop=self, name=name)
@@ -137,7 +133,7 @@ class SimLoop(asyncio.AbstractEventLoop):
         tasks, self._tasks = self._tasks, {}
         for task in tasks:
             coroutine = task.get_coro()
-            if not task.done() and not getattr(coroutine, "cr_running", False):
+            if coroutine is not None and not task.done() and not getattr(coroutine, "cr_running", False):
                 coroutine.close()
 
     def _unwind(self) -> None:

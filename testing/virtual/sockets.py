@@ -1,7 +1,5 @@
 """Connections in memory, over which the real protocols run. Simulated peers use the links of ``network`` instead."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any, cast

@@ -1,7 +1,5 @@
 """Downloads a backup from a simulated node, and loads it into a state machine."""
 
-from __future__ import annotations
-
 from fencepost.jepsen.sim.registers import Registers
 from fencepost.machines.shared_log import state_machines
 from fencepost.outbox.state.machine import OutboxMachine

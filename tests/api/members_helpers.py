@@ -1,7 +1,5 @@
 """Adds a member to a simulated cluster."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from ..world import SimNode, World

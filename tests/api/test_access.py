@@ -1,7 +1,5 @@
 """Authentication, roles, revocation and audit logging for requests to a simulated node."""
 
-from __future__ import annotations
-
 import pytest
 
 from fencepost.api.handlers.binding import CALLS_MAX

@@ -1,7 +1,5 @@
 """Checks the admin API's type definitions against what a node actually sends and accepts."""
 
-from __future__ import annotations
-
 import pytest
 
 from fencepost.api import cluster, commands, credentials, leases, log, members, resources, scopes, status

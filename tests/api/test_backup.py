@@ -1,7 +1,5 @@
 """Taking a backup and reading the log through the admin API, while the node keeps serving."""
 
-from __future__ import annotations
-
 import dataclasses
 from typing import Any
 

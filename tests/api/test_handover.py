@@ -1,7 +1,5 @@
 """Planned leadership transfers: the target is ready, running effects are recorded, and every client is answered."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,7 +1,5 @@
 """How a new cluster gets its feature level, when the level may rise, and how nodes treat an unsupported level."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec import structs
 

@@ -1,7 +1,5 @@
 """Operator requests about many commands, on simulated nodes."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Adding, promoting and removing members through the admin API (chapter 4 of the Raft thesis)."""
 
-from __future__ import annotations
-
 import dataclasses
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Admin queries about commands, status and events."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

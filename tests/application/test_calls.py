@@ -76,7 +76,7 @@ class Job:
 
 
 class SelfClosing(sqlite3.Connection):
-    """aiosqlite drops a connection unclosed if a stop cancels its opening, and Python 3.13 and later warn of that.
+    """aiosqlite drops a connection unclosed if a stop cancels its opening, and Python warns of that.
 
     One that fencepost leaves open still fails the test, through aiosqlite's own warning.
     """

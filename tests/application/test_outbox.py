@@ -1,7 +1,5 @@
 """Typed effects in an embedded outbox: payloads, results, and the loops that handlers run on."""
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 import sys

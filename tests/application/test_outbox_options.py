@@ -1,7 +1,5 @@
 """Schedules, deadlines, horizons and queries of an embedded outbox. These run on virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import UTC, datetime, timedelta
 

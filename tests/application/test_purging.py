@@ -1,7 +1,5 @@
 """A running node removes forgotten commands from its files."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path

@@ -3,19 +3,17 @@
 from collections import deque
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Annotated, Any, Generic, Literal, NamedTuple, TypeVar
+from typing import Annotated, Any, Literal, NamedTuple, TypedDict
 
 import msgspec
 import pydantic
 import pytest
 from pydantic import AliasChoices, AliasPath, BaseModel, Field, RootModel
-from typing_extensions import TypedDict
 
 from fencepost.application.type_shapes import shapes_of
 from fencepost.base.shapes import Shape, columns_metadata, lacks_fields, unknown_fields
 
 pytestmark = pytest.mark.slow
-T = TypeVar("T")
 
 
 @dataclass
@@ -36,11 +34,11 @@ class Model(BaseModel):
 
 
 @dataclass
-class PlainBox(Generic[T]):
+class PlainBox[T]:
     inner: T
 
 
-class ModelBox(BaseModel, Generic[T]):
+class ModelBox[T](BaseModel):
     inner: T
 
 
@@ -108,11 +106,11 @@ class Row(msgspec.Struct, array_like=True):
 
 @dataclass
 class Tree:
-    children: "list[Tree]"
+    children: list[Tree]
 
 
 class ModelTree(BaseModel):
-    children: "list[ModelTree]"
+    children: list[ModelTree]
 
 
 class Aliased(BaseModel):

@@ -1,7 +1,5 @@
 """What a traceback shows of an error."""
 
-from __future__ import annotations
-
 import pickle
 from traceback import format_exception_only
 

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from pathlib import Path
-from typing import Annotated, Any, Generic, TypeVar
+from typing import Annotated, Any
 from uuid import UUID, uuid4
 from zoneinfo import ZoneInfo
 
@@ -21,7 +21,6 @@ from ..waiting import eventually_async
 
 pydantic = pytest.importorskip("pydantic")
 pytestmark = pytest.mark.slow
-T = TypeVar("T")
 
 
 class Charge(pydantic.BaseModel, strict=True, frozen=True):
@@ -31,7 +30,7 @@ class Charge(pydantic.BaseModel, strict=True, frozen=True):
     due: datetime
 
 
-class Box(pydantic.BaseModel, Generic[T]):
+class Box[T](pydantic.BaseModel):
     content: T = pydantic.Field(alias="in")
 
 
@@ -184,7 +183,13 @@ def test_a_model_that_cannot_be_read_back_is_refused_where_it_is_declared():
     class OneWay(pydantic.BaseModel):
         user_id: int = pydantic.Field(0, serialization_alias="userId")
 
-    for type_, why in ((Box[list[OneWay]], "OneWay.user_id"), (Box[pydantic.SecretStr | None], "secret")):
+    type Keys[Other] = pydantic.SecretStr | Other | list[Keys[Other]]
+
+    for type_, why in (
+        (Box[list[OneWay]], "OneWay.user_id"),
+        (Box[pydantic.SecretStr | None], "secret"),
+        (Box[Keys[int]], "secret"),
+    ):
         with pytest.raises(ConfigurationError, match=why):
             taking(type_)
 

@@ -1,7 +1,5 @@
 """A program does not start on a library that has lost a private part. Each test runs a changed copy of the library."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """A socket that was handed to the event loop is closed exactly once. Only uvloop before 0.23 needs help with that."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 

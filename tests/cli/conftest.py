@@ -1,7 +1,5 @@
 """Fixtures for the CLI tests. Starting a node takes longer than most tests, so a module shares its clusters."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

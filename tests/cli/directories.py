@@ -1,7 +1,5 @@
 """A data directory and a saved snapshot with commands in them, made without a node."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from fencepost.base.errors import StorageError

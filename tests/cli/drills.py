@@ -1,7 +1,5 @@
 """A drill or a held cluster of one node in the test's process."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Extracts the examples from a command's help."""
 
-from __future__ import annotations
-
 from .running import run
 
 

@@ -1,7 +1,5 @@
 """Real nodes on a thread of the test process. A :class:`Tap` records and alters their client traffic."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import threading

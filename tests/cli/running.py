@@ -1,7 +1,5 @@
 """Helpers that run the CLI, in the test process or in a subprocess."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import multiprocessing

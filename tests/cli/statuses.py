@@ -1,7 +1,5 @@
 """Statuses for tests that need no running node in each state."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Submitting a file of commands: order, outcomes, resuming, exit codes."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

@@ -1,7 +1,5 @@
 """``fencepost check``: each check when it passes and when it fails."""
 
-from __future__ import annotations
-
 import re
 import sqlite3
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Where the client commands get their settings."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

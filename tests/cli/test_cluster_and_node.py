@@ -1,7 +1,5 @@
 """``cluster init``, ``node check-config`` and ``node start``."""
 
-from __future__ import annotations
-
 import shlex
 import tomllib
 from pathlib import Path

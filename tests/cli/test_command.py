@@ -1,7 +1,5 @@
 """``command list``, ``show`` and ``watch``."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

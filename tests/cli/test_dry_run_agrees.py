@@ -3,8 +3,6 @@
 What the real run has done is read from the node's state, because both runs share the code that reports it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import csv
 import json

@@ -1,7 +1,5 @@
 """How each kind of log entry is displayed, as a summary line and in full."""
 
-from __future__ import annotations
-
 import json
 from typing import get_args
 

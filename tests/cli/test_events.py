@@ -1,7 +1,5 @@
 """``fencepost cluster events``: events from the log and from the nodes' memory, merged."""
 
-from __future__ import annotations
-
 import json
 import signal
 from pathlib import Path

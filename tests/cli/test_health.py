@@ -1,7 +1,5 @@
 """Health in ``status``, ``resource list`` and ``check health``, and ``resource pause|resume``."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Any

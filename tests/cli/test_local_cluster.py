@@ -1,7 +1,5 @@
 """Two local clusters that are created at the same time never get the same port."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

@@ -1,7 +1,5 @@
 """``log verify|tail|get``: they show entries, locate damage and change nothing."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from contextlib import aclosing

@@ -1,7 +1,5 @@
 """What ``cluster losses``, ``redo`` and ``accept`` send and print. The runbook's recipes run them on real losses."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

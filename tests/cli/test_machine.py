@@ -1,7 +1,5 @@
 """``fencepost machine``: each remedy that a finding prints, followed to its end on nodes with real files and ports."""
 
-from __future__ import annotations
-
 import json
 
 import httpx

@@ -1,7 +1,5 @@
 """What all CLI commands share: help, settings, errors, output and start-up."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -1,7 +1,5 @@
 """``member config``: a new node's file, derived from an existing one and from the cluster's members."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """``member list|add|promote|remove`` and ``cluster transfer-leader|step-down``."""
 
-from __future__ import annotations
-
 import json
 import os
 import pty

@@ -1,7 +1,5 @@
 """``command cancel|redrive|resolve|discard``, ``resource list|claim``, and the time options of ``submit``."""
 
-from __future__ import annotations
-
 import re
 import time
 

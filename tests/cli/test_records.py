@@ -1,7 +1,5 @@
 """``fencepost record`` and ``fencepost cursor``, on embedded nodes with real files and ports."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import fcntl

@@ -1,7 +1,5 @@
 """``cluster recover --unsafe``: its output, its confirmation and its result."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """``snapshot save|inspect|restore``: what they write, what they say, and what they refuse."""
 
-from __future__ import annotations
-
 import shlex
 from pathlib import Path
 

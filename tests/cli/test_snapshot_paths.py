@@ -1,7 +1,5 @@
 """What the commands that write files do with pipes, links, and the files of other users."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os

@@ -1,7 +1,5 @@
 """The gates of a rolling restart and of a removal, while voters have no usable state."""
 
-from __future__ import annotations
-
 import json
 import threading
 

@@ -1,7 +1,5 @@
 """``status``, ``wait`` and ``resource fences``."""
 
-from __future__ import annotations
-
 import json
 import re
 import signal

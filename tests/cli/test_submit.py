@@ -1,7 +1,5 @@
 """Submitting one command: answers, errors and exit codes."""
 
-from __future__ import annotations
-
 import fcntl
 import json
 import shlex

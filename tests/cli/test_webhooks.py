@@ -1,7 +1,5 @@
 """Real payloads, real processes: thousands of webhook deliveries from a file, while nodes are killed."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sqlite3

@@ -1,7 +1,5 @@
 """A client and scripted answers for the tests of submissions."""
 
-from __future__ import annotations
-
 from fencepost.client.api import Client
 from fencepost.outbox.requests import AnswerStatus
 

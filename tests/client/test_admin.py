@@ -1,7 +1,5 @@
 """The typed methods of both clients, against real nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import pickle
 import uuid

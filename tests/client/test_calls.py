@@ -1,7 +1,5 @@
 """Admin calls to nodes, and ``submit_many``."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Iterator
 from typing import Any

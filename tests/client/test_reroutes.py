@@ -1,7 +1,5 @@
 """A client counts each change of leader once, and measures only the time that it waited."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 

@@ -1,7 +1,5 @@
 """The client's guarantees (docs/lifecycle.md), on real sockets."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack
 

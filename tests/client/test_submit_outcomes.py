@@ -1,7 +1,5 @@
 """What the client reports when a node is busy, loses its leadership or does not reply (docs/lifecycle.md)."""
 
-from __future__ import annotations
-
 import asyncio
 import shlex
 

@@ -1,7 +1,5 @@
 """An embedding program that test_types.py type-checks. It is never run."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import assert_type

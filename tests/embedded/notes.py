@@ -1,7 +1,5 @@
 """Releases of a small program on SQLite, with the mistakes that an operator has to deal with."""
 
-from __future__ import annotations
-
 from sqlite3 import Connection
 from uuid import uuid4
 

@@ -1,7 +1,5 @@
 """A state machine, typed effects, and a cluster that runs them."""
 
-from __future__ import annotations
-
 import json
 import threading
 from collections.abc import AsyncIterator, Iterable

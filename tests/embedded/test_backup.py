@@ -1,7 +1,5 @@
 """Backups from code: of a node in this process, and through the clients."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import time

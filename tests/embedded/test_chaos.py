@@ -1,7 +1,5 @@
 """Nodes stop and start while clients propose with ids. Each id is applied once, and every answer is correct."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter

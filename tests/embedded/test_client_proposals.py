@@ -1,7 +1,5 @@
 """A client outside the cluster proposes to its state machine."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from dataclasses import dataclass, make_dataclass

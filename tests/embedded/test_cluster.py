@@ -1,7 +1,5 @@
 """The test cluster of ``fencepost.testing``."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

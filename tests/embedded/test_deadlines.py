@@ -1,7 +1,5 @@
 """The timeouts of proposals and reads are exact, although they share a timer. All time here is virtual."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

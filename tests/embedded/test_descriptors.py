@@ -1,7 +1,5 @@
 """A node outlasts a time in which its program has used up all file descriptors."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import io

@@ -1,7 +1,5 @@
 """An embedded node leaves nothing behind in its host program, and importing the package loads little."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import logging

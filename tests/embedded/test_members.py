@@ -1,7 +1,5 @@
 """Membership changes from code."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """The metrics of the application's machine."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """Embedded nodes in this process: proposals, reads, subscriptions, failures and closing."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import socket

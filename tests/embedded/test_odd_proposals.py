@@ -1,7 +1,5 @@
 """Values and rejections that a program's callers can bring about, and that must not stop its nodes."""
 
-from __future__ import annotations
-
 import sys
 from contextlib import aclosing, suppress
 from dataclasses import dataclass

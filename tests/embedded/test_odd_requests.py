@@ -1,7 +1,5 @@
 """No value in a request that reaches the log stops a node, now or at its next start."""
 
-from __future__ import annotations
-
 import itertools
 import math
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The methods ``machine.*``: what they refuse, who may call them, and a leader that has given way."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -17,7 +17,7 @@ SLOW, ENDURE = pytest.mark.slow, pytest.mark.endure
 
 class Connection(sqlite3.Connection):
     def __del__(self):
-        """Newer Pythons would warn that it is still open, but only its own thread could close it."""
+        """Python would warn that it is still open, but only its own thread could close it."""
 
 
 def connect(**options):

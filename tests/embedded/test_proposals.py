@@ -1,7 +1,5 @@
 """Proposals that must not be applied, and what subscribers see of them."""
 
-from __future__ import annotations
-
 from contextlib import aclosing
 
 import pytest

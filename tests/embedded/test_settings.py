@@ -1,7 +1,5 @@
 """Settings that are accepted must work, and code and files accept the same ones."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import math

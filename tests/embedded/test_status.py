@@ -1,7 +1,5 @@
 """``Node.status`` and ``Leadership.holds``, as other threads see them."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import json

@@ -1,7 +1,5 @@
 """What a node tells on its ports after it has stopped, while its program runs on."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 

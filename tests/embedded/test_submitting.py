@@ -1,7 +1,5 @@
 """The error of a proposal whose first try may have been executed, and whose second try was refused."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """mypy accepts a correct embedding program, and finds each mistake planted in it."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess
@@ -31,7 +29,7 @@ WRONG = {
 def check(tmp_path: Path, *files: Path) -> str:
     """mypy's output in strict mode, with the package imported as an application would import it."""
     (tmp_path / "mypy.ini").write_text(
-        f"[mypy]\nstrict = True\npython_version = 3.11\nmypy_path = {ROOT / 'src'}\n"
+        f"[mypy]\nstrict = True\nmypy_path = {ROOT / 'src'}\n"
         "[mypy-fencepost.*]\nfollow_imports = silent\n[mypy-msgpack.*,google_crc32c.*,asyncpg.*]\n"
         "ignore_missing_imports = True\n"
     )

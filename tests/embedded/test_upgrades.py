@@ -1,7 +1,5 @@
 """Upgrades of an application on real ports and files, and what an operator sees of them."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil

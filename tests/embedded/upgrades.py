@@ -1,7 +1,5 @@
 """A cluster whose nodes run different releases of an application."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

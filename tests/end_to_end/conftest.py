@@ -1,7 +1,5 @@
 """The fixture that creates clusters of real processes and stops them after each test."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Reads elections and election timeouts from the log output of a cluster's nodes."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from fencepost.jepsen.rigs.nodes import LocalCluster

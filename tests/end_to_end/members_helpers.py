@@ -1,7 +1,5 @@
 """Node settings for tests in which a new member must catch up from a snapshot."""
 
-from __future__ import annotations
-
 SMALL = """
 [snapshots]
 entries = 150

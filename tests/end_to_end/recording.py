@@ -4,8 +4,6 @@ n1 leads term 1 and is replaced by n2. Command b takes effect under n1's token, 
 k1 is sent to the API twice, and n1's late write is refused.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Shared by tests with real processes: resource definitions, a load generator, and an audit of the files."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

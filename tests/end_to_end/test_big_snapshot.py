@@ -1,7 +1,5 @@
 """Sending a large snapshot does not make any follower miss the leader."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Takes commands through their lifecycle from the command line, on real processes and across two failovers."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Callable

@@ -4,8 +4,6 @@ The test runs `cluster init`, starts three nodes, and submits a file of real web
 leader. It then submits the file again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import signal

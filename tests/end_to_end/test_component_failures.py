@@ -3,8 +3,6 @@
 A fault is triggered in the node's process when a marker file appears next to its configuration.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

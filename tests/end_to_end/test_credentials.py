@@ -1,7 +1,5 @@
 """Tokens, roles and revocation on real nodes with TLS."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 

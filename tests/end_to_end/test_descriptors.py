@@ -1,7 +1,5 @@
 """A server process that can open no files for a while."""
 
-from __future__ import annotations
-
 import resource
 from contextlib import suppress
 

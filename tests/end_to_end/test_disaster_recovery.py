@@ -1,7 +1,5 @@
 """After a restore or a forced recovery, the new nodes and the resources refuse what is left of the old cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil

@@ -1,7 +1,5 @@
 """A planned stop transfers leadership, so that no follower waits for an election timeout."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """The leader is frozen or killed before, during or after its call to a resource."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A node refuses a wrong data directory or peer before it changes anything."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable
 from pathlib import Path

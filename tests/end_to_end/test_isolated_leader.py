@@ -1,7 +1,5 @@
 """Requests to a leader that has not yet noticed that its followers are frozen."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

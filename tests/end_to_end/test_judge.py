@@ -1,7 +1,5 @@
 """Shows that each check of a real-cluster run can fail, by planting faults into a correct recording."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Nodes are killed under load. No acknowledged command is lost or executed twice, and the cluster keeps serving."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import AsyncIterator, Callable
 

@@ -1,7 +1,5 @@
 """Adding and removing members from the command line while clients write."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable
 from typing import Any

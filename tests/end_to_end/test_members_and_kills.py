@@ -1,7 +1,5 @@
 """The leader is killed in the middle of membership changes."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """A short version of `make outbox`: it passes on real processes and resources, and fails with a planted fault."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -4,8 +4,6 @@ The bank keeps a hundred payouts waiting for as long as the test holds them. So 
 is under way, however fast or slow the machine is.
 """
 
-from __future__ import annotations
-
 import asyncio
 import csv
 import inspect

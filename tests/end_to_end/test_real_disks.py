@@ -3,8 +3,6 @@
 These tests need root to mount file systems and strace to inject faults. Each is skipped if that is missing.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

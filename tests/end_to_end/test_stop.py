@@ -1,7 +1,5 @@
 """SIGTERM stops a node cleanly, even with open connections or running effects."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """What ``fencepost submit`` reports on errors: its exit code, whether anything was committed, and the next step."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Upgrades from the previous release, installed from git: of a cluster under load, and of a ``Node.single``."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """Runs copies of the programs in `examples/` on free ports."""
 
-from __future__ import annotations
-
 import contextlib
 import importlib.util
 import os

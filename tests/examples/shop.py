@@ -21,7 +21,7 @@ class Shop:
         headers = {"Content-Type": "application/x-www-form-urlencoded"}
         try:
             return request(self.web, "POST", "/", urlencode(form), headers)[0] == 302
-        except (OSError, HTTPException):
+        except OSError, HTTPException:
             return False
 
     def show(self, order):

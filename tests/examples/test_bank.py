@@ -1,7 +1,5 @@
 """examples/bank: an account is debited unless its payout's latest ending is failed or cancelled."""
 
-from __future__ import annotations
-
 import itertools
 import sqlite3
 import sys

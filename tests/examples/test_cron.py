@@ -1,7 +1,5 @@
 """examples/cron fires each tick exactly once and in order, even if leaders are killed."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """examples/kv: values survive killed nodes, and the read model catches up."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

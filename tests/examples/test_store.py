@@ -1,7 +1,5 @@
 """examples/store: one of several competing swaps wins, and the table outlives its processes."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Leases and scopes, with the production node and holder code running on simulated time."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """The parts of coordination without I/O: the state machine, its snapshot, tokens and the timetable of deadlines."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

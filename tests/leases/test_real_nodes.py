@@ -1,7 +1,5 @@
 """Client, SyncClient and Node as holders, on real sockets and disks."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """``apply(context, command)`` is told apart from every way to write ``apply(index, term, command)``."""
 
-from __future__ import annotations
-
 import functools
 
 import pytest
@@ -41,7 +39,7 @@ def bare(self, context, command: Add): ...
         staticmethod(lambda index, term, command: None),
         classmethod(lambda cls, index, term, command: None),
         functools.partialmethod(lambda self, mode, index, term, command: None, "fast"),
-        staticmethod(functools.partial(lambda index, term, command: None)),  # From Python 3.14, a partial gets self.
+        staticmethod(functools.partial(lambda index, term, command: None)),
         functools.singledispatchmethod(Counters.apply),
         functools.cache(Counters.apply),
         max,

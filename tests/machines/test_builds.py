@@ -62,7 +62,7 @@ class Callable:
 
 
 class Tree(Struct):
-    children: list["Tree"]
+    children: list[Tree]
 
 
 def build(apply=first, result=int, schema=SCHEMA, **options):

@@ -62,20 +62,20 @@ class Noted(TypedDict):
 
 
 class Tree(Struct):
-    children: list["Tree"] = []
+    children: list[Tree] = []
 
 
 class NamedTree(Struct):
-    children: list["NamedTree"] = []
+    children: list[NamedTree] = []
     name: str = ""
 
 
 class Batch(Struct, tag=True):
-    items: list["Batch | Pay"]
+    items: list[Batch | Pay]
 
 
 class NewBatch(Struct, tag="Batch"):
-    items: list["NewBatch | TippedPay | Reset"]
+    items: list[NewBatch | TippedPay | Reset]
 
 
 @dataclass(frozen=True)

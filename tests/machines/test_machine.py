@@ -1,7 +1,5 @@
 """The adapter around an application's state machine: deduplication, expiry of ids, snapshots and codecs."""
 
-from __future__ import annotations
-
 import json
 import uuid
 from collections.abc import Iterable, Iterator
@@ -372,11 +370,8 @@ def test_types_come_from_the_annotations_of_apply() -> None:
 
 
 def test_unresolvable_annotations_are_refused() -> None:
-    class Here:
-        pass
-
     class Local(Counters):
-        def apply(self, index: int, term: int, command: Here) -> int:
+        def apply(self, index: int, term: int, command: Nowhere) -> int:  # noqa: F821
             return 0
 
     with pytest.raises(ConfigurationError, match=r"Local\.apply cannot be read"):

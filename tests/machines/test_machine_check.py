@@ -1,7 +1,5 @@
 """``check_state_machine`` passes correct state machines and finds faulty ones."""
 
-from __future__ import annotations
-
 import json
 import random
 import threading

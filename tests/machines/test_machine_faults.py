@@ -326,7 +326,7 @@ class Item(msgspec.Struct, rename="camel", omit_defaults=True):
 
 class Buy(msgspec.Struct, tag=True):
     items: list[Annotated[Item, msgspec.Meta(title="item")]] = []
-    then: "Buy | None" = None
+    then: Buy | None = None
 
 
 class Sell(msgspec.Struct, tag=True):

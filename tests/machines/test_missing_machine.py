@@ -1,7 +1,5 @@
 """A node without the application's state machine never leads, snapshots or backs up that machine."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import pytest

@@ -1,7 +1,5 @@
 """An entry that only some programs can apply never takes the cluster down. One that none can apply stops it."""
 
-from __future__ import annotations
-
 import asyncio
 
 import msgspec

@@ -1,7 +1,5 @@
 """The version of an application's state machine rises at one index, once every member has it."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import aclosing
 

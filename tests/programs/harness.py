@@ -10,8 +10,6 @@ A program is a Python file with three functions, which run only in other process
   writer's results in order.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """Installs a program apart from the tests' own environment."""
 
-from __future__ import annotations
-
 import hashlib
 import subprocess
 import sys

@@ -8,8 +8,6 @@ A fenced block names its language. A comment before it may say how to treat it:
 - ``<!-- not executed: why -->``: the block is skipped, for the given reason.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from pathlib import Path

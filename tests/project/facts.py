@@ -1,7 +1,5 @@
 """The hand-written parts of docs/reference/. `test_reference.py` checks them against the source."""
 
-from __future__ import annotations
-
 CONFIGURATION = """\
 Each node has a TOML file. `fencepost cluster init` writes it and `fencepost node check-config` validates it.
 Durations and sizes include their unit (`"150ms"`, `"64MiB"`), paths are relative to the file, and unknown keys are

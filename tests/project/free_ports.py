@@ -1,7 +1,5 @@
 """Finds free ports for pages and examples that name fixed ones."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import random

@@ -1,7 +1,5 @@
 """The import rules that are finer than the contracts in pyproject.toml. Lazy and type-only imports count too."""
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Iterator
 from pathlib import Path

@@ -4,8 +4,6 @@ Everything is read from the source, so a docstring that ``NamedTuple``, ``datacl
 count, annotations appear as they were written, and the page is the same on every version of Python.
 """
 
-from __future__ import annotations
-
 import ast
 import inspect
 import re

@@ -1,7 +1,5 @@
 """The sections of docs/reference/python.md: the names for each task, in the order in which a user meets them."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 

@@ -1,7 +1,5 @@
 """Generates docs/reference/ from the program. Run `python -m tests.project.reference`, or `make fix`."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 import pkgutil

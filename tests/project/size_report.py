@@ -1,7 +1,5 @@
 """Lists overly long files and functions. `make verify` prints the list, which never fails the build."""
 
-from __future__ import annotations
-
 import ast
 
 from .tree import ROOT, files_of_the_tests, module_files

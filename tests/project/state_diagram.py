@@ -1,7 +1,5 @@
 """Draws the state diagram in docs/lifecycle.md from the table of transitions."""
 
-from __future__ import annotations
-
 import re
 
 from fencepost.outbox.state.transitions import TRANSITIONS, Trigger

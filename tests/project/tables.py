@@ -1,7 +1,5 @@
 """Fills the last column of tests/scenarios.md and tests/requirements.md from the tests' markers."""
 
-from __future__ import annotations
-
 import ast
 from collections import defaultdict
 from collections.abc import Iterator

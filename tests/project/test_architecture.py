@@ -1,7 +1,5 @@
 """docs/contributing/architecture.md describes the source as it is."""
 
-from __future__ import annotations
-
 import re
 import tomllib
 

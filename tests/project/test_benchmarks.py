@@ -1,7 +1,5 @@
 """Smoke tests of the benchmarks. They check the output's form, not its figures, which depend on the machine."""
 
-from __future__ import annotations
-
 import asyncio
 import importlib
 import json

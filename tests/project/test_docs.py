@@ -1,7 +1,5 @@
 """Runs every console and Python block of the README and the manual, in order, in one scratch folder per page."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

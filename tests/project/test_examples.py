@@ -1,7 +1,5 @@
 """Every example is run by a page of the manual."""
 
-from __future__ import annotations
-
 from .documents import blocks
 from .tree import ROOT
 

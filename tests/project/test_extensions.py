@@ -4,8 +4,6 @@ Each silently falls back to pure Python if its extension is missing, which is te
 that means a broken installation.
 """
 
-from __future__ import annotations
-
 import platform
 
 import google_crc32c

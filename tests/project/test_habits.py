@@ -4,8 +4,6 @@ A place is written as `file::function: code`. When you remove one, take it off i
 The detectors read names and annotations, and infer no types. So they find slips, but not what is hidden on purpose.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 from collections import Counter

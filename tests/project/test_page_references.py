@@ -1,7 +1,5 @@
 """Pages that comments and messages refer to exist."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

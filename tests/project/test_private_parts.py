@@ -1,7 +1,5 @@
 """The decision page lists every name with an underscore that the package takes from a library."""
 
-from __future__ import annotations
-
 import ast
 import re
 from collections.abc import Iterator

@@ -1,13 +1,9 @@
 """The public names: all there, documented, and loaded only when used."""
 
-from __future__ import annotations
-
-import ast
 import inspect
 import re
 import subprocess
 import sys
-from importlib import import_module
 from pathlib import Path
 
 import pytest
@@ -25,23 +21,6 @@ def test_every_public_name_is_there_and_documented(name: str) -> None:
     value = getattr(fencepost, name)
     assert value.__name__ == name, "each thing has one public name"
     assert value.__doc__, f"{name} says nothing about itself"
-
-
-@pytest.mark.parametrize("package", [fencepost, fencepost.testing])
-def test_type_checkers_see_the_same_names_as_are_exported(package) -> None:
-    stub = ast.parse(Path(package.__file__).with_suffix(".pyi").read_text(encoding="utf-8"))
-    imports = [node for node in stub.body if isinstance(node, ast.ImportFrom)]
-    typed = {
-        alias.asname: getattr(import_module("." * node.level + node.module, package.__name__), alias.name)
-        for node in imports
-        for alias in node.names
-    }
-    assert typed == {name: getattr(package, name) for name in package.__all__ if name != "__version__"}
-
-
-def test_an_unknown_name_is_an_attribute_error() -> None:
-    with pytest.raises(AttributeError, match="no attribute 'Nonexistent'"):
-        fencepost.Nonexistent  # noqa: B018 - the access is what is tested
 
 
 def test_importing_the_package_brings_in_nothing_else() -> None:

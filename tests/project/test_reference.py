@@ -1,7 +1,5 @@
 """The generated pages of docs/reference/ are up to date and complete."""
 
-from __future__ import annotations
-
 from dataclasses import fields
 
 import pytest

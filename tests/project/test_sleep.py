@@ -1,7 +1,5 @@
 """No test waits by sleeping. Tests wait for an event or a line of output, or use a virtual clock."""
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """The top-level source folders, their symbolic links in src/fencepost, and checkouts that lack the links."""
 
-from __future__ import annotations
-
 import importlib
 import os
 import shutil
@@ -12,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from .image_context import IGNORE_FILE, ignore_list
-from .tree import FOLDERS, PACKAGE, PUBLIC_MODULES, ROOT, TYPING_FILES, copy_sources
+from .tree import FOLDERS, PACKAGE, PUBLIC_MODULES, ROOT, copy_sources
 
 
 def test_package_holds_only_public_modules_and_relative_links() -> None:
@@ -20,7 +18,7 @@ def test_package_holds_only_public_modules_and_relative_links() -> None:
     assert links == {name: f"../../{name}" for name in FOLDERS}
     assert set(FOLDERS) == {path.parent.name for path in ROOT.glob("*/__init__.py")} - {"tests", "benchmarks"}
     files = {path.name for path in PACKAGE.iterdir() if not path.is_symlink()} - {"__pycache__"}
-    assert files == {*PUBLIC_MODULES, *TYPING_FILES, "django"}
+    assert files == {*PUBLIC_MODULES, "py.typed", "django"}
 
 
 @pytest.mark.parametrize("folder", FOLDERS)

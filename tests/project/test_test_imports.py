@@ -1,7 +1,5 @@
 """No module of the tests imports a test module. Shared code belongs in a helper module."""
 
-from __future__ import annotations
-
 import ast
 import re
 

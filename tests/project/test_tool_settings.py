@@ -1,7 +1,5 @@
 """Tool settings that, if wrong, would let a check pass without checking anything."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """The wheel that users install, built from the sdist as it would be for a release."""
 
-from __future__ import annotations
-
 import shutil
 import venv
 import zipfile

@@ -1,7 +1,5 @@
 """Paths and file lists of the source tree, for tests that inspect it."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from pathlib import Path
@@ -12,7 +10,6 @@ FOLDERS = tuple(sorted(path.name for path in PACKAGE.iterdir() if path.is_symlin
 """The real folders behind the links in src/fencepost."""
 
 PUBLIC_MODULES = ("__init__.py", "plugin.py", "guards.py", "__main__.py")
-TYPING_FILES = ("py.typed", "__init__.pyi")
 """The public modules, which are real files in src/fencepost."""
 
 DJANGO_APPLICATION = PACKAGE / "django"
@@ -39,7 +36,7 @@ def package_files() -> set[str]:
     found = {f"fencepost/{path.relative_to(ROOT).as_posix()}" for path in module_files() if RIGS not in path.parents}
     found |= {f"fencepost/{path.relative_to(ROOT)}" for path in (ROOT / "server/http/page").glob("*.*")}
     found |= {f"fencepost/{path.relative_to(PACKAGE)}" for path in DJANGO_APPLICATION.rglob("*.py")}
-    others = (*PUBLIC_MODULES, *TYPING_FILES, "testing/__init__.pyi", "cli/explanations.toml")
+    others = (*PUBLIC_MODULES, "py.typed", "cli/explanations.toml")
     return found | {f"fencepost/{name}" for name in others}
 
 

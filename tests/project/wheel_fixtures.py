@@ -1,7 +1,5 @@
 """Fixtures that build the wheel and install it into a fresh environment."""
 
-from __future__ import annotations
-
 import os
 import site
 import subprocess

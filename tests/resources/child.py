@@ -7,8 +7,6 @@ Usage: ``python child.py PATH TERM HOLDER MODE [FIRST LAST]``. It executes opera
 space halfway, reports that and retries with space.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """The contract tests' subject for a file resource."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

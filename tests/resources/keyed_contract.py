@@ -1,7 +1,5 @@
 """The contract tests of a keyed resource, subclassed for the fake and for each real target."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import AsyncIterator, Awaitable, Callable

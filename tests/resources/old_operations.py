@@ -1,7 +1,5 @@
 """Checks of how a resource treats old operations that are queried, or redriven at a new log position."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from typing import cast

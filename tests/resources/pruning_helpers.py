@@ -1,7 +1,5 @@
 """Checks of ledger pruning that apply to every prunable resource."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Protocol

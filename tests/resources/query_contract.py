@@ -1,7 +1,5 @@
 """The contract tests for querying whether an operation was applied."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """The contract tests' subject for an S3 resource."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The contract tests' subjects for resources in database servers."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from fencepost.jepsen.rigs.ledgers import postgres as postgres_audit

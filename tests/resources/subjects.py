@@ -1,7 +1,5 @@
 """The subjects of the contract tests: one store, and any number of nodes that use it."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import sqlite3

@@ -1,7 +1,5 @@
 """The audit finds violations in the ledgers of faulty resources, and each of its rules works alone."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Sequence
 from contextlib import closing

@@ -1,7 +1,5 @@
 """A document with conditional replacement applies each operation once, under every sequence of faults."""
 
-from __future__ import annotations
-
 import itertools
 import json
 from collections.abc import Callable

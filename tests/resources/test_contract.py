@@ -1,7 +1,5 @@
 """The contract tests on the in-memory resource and on SQLite."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

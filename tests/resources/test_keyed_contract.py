@@ -1,7 +1,5 @@
 """The keyed contract tests on the in-memory resource, Python handlers and an HTTP API."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Test features of the in-memory resource: selectable guarantees, a gate that pauses batches, and outages."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Named parameters become numbered ones, and text that only looks like a parameter is left alone."""
 
-from __future__ import annotations
-
 import pytest
 
 from fencepost.resources.common.sql.named_parameters import number_parameters

@@ -1,7 +1,5 @@
 """Resources that keep only recent operations, when an older one is queried or redriven."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

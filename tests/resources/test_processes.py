@@ -1,7 +1,5 @@
 """Leaders in separate processes that are killed, are frozen, or run concurrently."""
 
-from __future__ import annotations
-
 import os
 import random
 import signal

@@ -1,7 +1,5 @@
 """Rows of operations that the cluster has forgotten are pruned, on real files and servers."""
 
-from __future__ import annotations
-
 import random
 import sqlite3
 from contextlib import closing

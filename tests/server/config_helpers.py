@@ -1,7 +1,5 @@
 """A valid configuration file, and functions that load a file or list its problems."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Keeps stalls of the test process from causing elections among the nodes that run in it."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import AsyncIterator, Callable, Iterable

@@ -1,7 +1,5 @@
 """Runs a single node with one configured resource, and submits commands to it."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from typing import Any

@@ -1,7 +1,5 @@
 """Loading configuration files, and the exact message for each mistake."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Configuration of PostgreSQL and Redis resources: defaults, mistakes, and keeping secrets out of messages."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Configuration of file, S3 and HTTP resources: defaults, mistakes, and keeping secrets out of messages."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The log of a running node."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

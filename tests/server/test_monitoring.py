@@ -1,7 +1,5 @@
 """The probes and metrics of one node, and the line that it logs for each finished command."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sqlite3

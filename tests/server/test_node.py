@@ -1,7 +1,5 @@
 """Behaviour that only a fully wired, running node can show."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterable
 from contextlib import AsyncExitStack

@@ -1,7 +1,5 @@
 """A node dials exactly the cluster's members, at the addresses that it knows."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from typing import Any, cast
 

@@ -1,7 +1,5 @@
 """Reloads, secrets from files and the check at start, on a single node."""
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 import sys

@@ -1,7 +1,5 @@
 """A configured node executes commands on SQLite, PostgreSQL and Redis resources."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """A configured node executes commands on file, S3 and HTTP resources."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """A server's address, such as a name or a floating IP, which can move to another server."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

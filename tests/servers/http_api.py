@@ -1,7 +1,5 @@
 """A test HTTP API in a separate process, which keeps its idempotency keys in a folder."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

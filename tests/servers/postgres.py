@@ -1,7 +1,5 @@
 """A PostgreSQL server for tests, on a free local port and in a temporary folder."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from collections.abc import AsyncIterator, Iterator

@@ -25,8 +25,7 @@ async def _serving(handle, tls=None):
             yield seen
         finally:
             for task, writer in zip(tasks, seen.writers, strict=True):
-                with suppress(AttributeError):  # Python 3.11.2 raises it if a TLS transport was closed twice.
-                    writer.transport.abort()
+                writer.transport.abort()
                 task.cancel()
             await asyncio.gather(*tasks)
             await asyncio.sleep(0)

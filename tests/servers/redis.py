@@ -1,7 +1,5 @@
 """A Redis or Valkey server for tests, on a free local port and in a temporary folder."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A TCP relay to a server that can be cut at a chosen moment."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator

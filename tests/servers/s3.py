@@ -1,7 +1,5 @@
 """An in-memory S3 server for tests, on a free local port."""
 
-from __future__ import annotations
-
 import sys
 from http.client import HTTPConnection
 from pathlib import Path

@@ -3,8 +3,6 @@
 python s3_program.py PORT
 """
 
-from __future__ import annotations
-
 import io
 import sys
 import threading

@@ -1,7 +1,5 @@
 """Fixtures for all storage tests."""
 
-from __future__ import annotations
-
 import pytest
 
 from fencepost.storage.log import segments

@@ -4,8 +4,6 @@ The checks run on a real folder and on the simulated disk, with and without the 
 planted faults, each of which at least one check must catch.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from pathlib import Path

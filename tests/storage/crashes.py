@@ -1,7 +1,5 @@
 """Collects the disk states that a crash could leave after each step of an action, using ``jepsen.crashes``."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Simulated disks for compaction tests: one in storage format 1, and one that changes while it is read."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from fencepost.testing.virtual.files.disk import SimDisk

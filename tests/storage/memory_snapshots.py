@@ -1,7 +1,5 @@
 """An in-memory ``SnapshotStore`` for tests. It passes the checks of snapshot_contract.py."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from types import MappingProxyType
 

@@ -1,7 +1,5 @@
 """Generates random writes to a log from a seed, and tracks the expected state of the log after each write."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from random import Random
 

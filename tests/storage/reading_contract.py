@@ -1,7 +1,5 @@
 """The contract for reading entries back from a ``LogStore``, written as checks that run on any implementation."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 from typing import Protocol

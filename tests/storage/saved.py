@@ -1,7 +1,5 @@
 """Helpers that write a backup to a simulated disk, restore it, and start from the result."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

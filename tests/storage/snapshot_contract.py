@@ -1,7 +1,5 @@
 """The contract of ``SnapshotStore``, written as checks that run on any implementation."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from random import Random
 from typing import Protocol

@@ -1,7 +1,5 @@
 """Opens the snapshot store of a simulated disk."""
 
-from __future__ import annotations
-
 from fencepost.storage.snapshots.store import FileSnapshotStore, admit_all
 from fencepost.testing.virtual.files.disk import SimDisk
 

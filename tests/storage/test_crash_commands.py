@@ -1,7 +1,5 @@
 """Tests ``fencepost debug storage-workload``, which writes to a real disk, and ``storage-recover``, which checks it."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

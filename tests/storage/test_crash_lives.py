@@ -3,8 +3,6 @@
 A workload includes compactions, resets and restarts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import pairwise
 from random import Random

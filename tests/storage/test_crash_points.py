@@ -1,7 +1,5 @@
 """Crashes each storage operation at every step. Acknowledged data must survive, and no unwritten data may appear."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 

@@ -5,8 +5,6 @@ and receives newer snapshots and resets its log to them. The content of a commit
 the tests can compute the expected state at any index.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable
 from functools import cache

@@ -3,8 +3,6 @@
 The workloads and the checker come from ``jepsen/crashes``. ``fencepost debug`` runs the same code on a real disk.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from fencepost.jepsen.crashes.plan import make_plan

@@ -1,7 +1,5 @@
 """The first failed write or sync stops the log store for good, and a full disk leaves no partial record."""
 
-from __future__ import annotations
-
 import errno
 import threading
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Each check of a file's header refuses by itself. The spoiled headers have right checksums, which would hide it."""
 
-from __future__ import annotations
-
 import io
 from pathlib import Path
 

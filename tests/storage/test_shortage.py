@@ -1,7 +1,5 @@
 """Opening files while the process has no descriptors."""
 
-from __future__ import annotations
-
 import errno
 import os
 import sqlite3

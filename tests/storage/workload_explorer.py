@@ -1,7 +1,5 @@
 """Crashes a workload on a simulated disk after every operation, and again during recovery."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import NamedTuple
 

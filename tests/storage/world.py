@@ -1,7 +1,5 @@
 """A data directory under test: opening it, writing to it, and what a crash leaves of it."""
 
-from __future__ import annotations
-
 import itertools
 import shutil
 from collections.abc import Callable, Iterable, Iterator

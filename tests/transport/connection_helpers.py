@@ -1,7 +1,5 @@
 """A fake asyncio transport, for testing connections without sockets."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A fake node with tight limits, for tests of the client port."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from fencepost.outbox.requests import SubmitRequest

@@ -4,8 +4,6 @@ Messages move only when the test calls :meth:`MemoryNetwork.deliver`. They stay 
 test decides the order between pairs.
 """
 
-from __future__ import annotations
-
 from collections import deque
 
 from fencepost.raft.core.messages import Message

@@ -1,7 +1,5 @@
 """Clusters of transports with recording handlers, in memory and on real sockets."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 from typing import Any, Protocol

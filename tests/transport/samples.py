@@ -1,7 +1,5 @@
 """One sample of everything that a frame may carry."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from fencepost.base.errors import NotFound

@@ -1,7 +1,5 @@
 """The alarm uses a single timer, and fires once at the earliest time that was set."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

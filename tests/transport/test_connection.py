@@ -1,7 +1,5 @@
 """Framed connections: write batching, pings and the detection of silence."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

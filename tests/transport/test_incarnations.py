@@ -1,7 +1,5 @@
 """A client stops using nodes of an old cluster incarnation once a newer one has shown a leader."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The client port: limits on unidentified connections and slow clients, and closing."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

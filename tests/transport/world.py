@@ -1,7 +1,5 @@
 """Fakes around real sockets: a node's request handler, and a proxy that injects network faults."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Keeps other sites' pages from using a caller's rights. A browser's socket belongs to the user who runs it."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from functools import lru_cache

@@ -18,8 +18,6 @@ Prepared requests are a fast path for submissions. If a request has the same hea
 length and idempotency key, it goes straight to a handler and bypasses the parser and the ASGI application.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Callable
@@ -215,7 +213,7 @@ class HttpConnection(asyncio.Protocol):
     def _parse(self, data: bytes) -> None:
         try:
             self._parser.feed_data(data)
-        except (HttpParserError, HttpParserUpgrade):
+        except HttpParserError, HttpParserUpgrade:
             self._reject(400, "the request is not valid HTTP/1.1")
 
     def _regulate(self) -> None:

@@ -1,7 +1,5 @@
 """One request and its response, as the ``receive`` and ``send`` of ASGI."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Iterable

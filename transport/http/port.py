@@ -1,7 +1,5 @@
 """An HTTP port. It limits the number of connections, and the time spent on unauthenticated clients."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections import deque

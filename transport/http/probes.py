@@ -1,7 +1,5 @@
 """HTTP routes for liveness, readiness and leadership. None of them waits for another node."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import NamedTuple, Protocol
 

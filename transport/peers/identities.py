@@ -13,8 +13,6 @@ and entries, so it is told to exit, and stays refused even after the original ha
 higher number is ever told to exit, so peers that disagree cannot stop both processes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager, suppress
 

@@ -1,7 +1,5 @@
 """What a node needs of its connections to the other members. The simulation offers the same."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from typing import Protocol
 

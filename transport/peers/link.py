@@ -6,8 +6,6 @@ A link may know several addresses of its peer: from the configuration file, from
 handshake. It tries them in turn, beginning with the last one that worked. The handshake proves who answered.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

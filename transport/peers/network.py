@@ -4,8 +4,6 @@ Each node dials every peer and sends on that connection, so nothing is negotiate
 itself. Without a peer's address, a node replies on the incoming connection.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import time

@@ -6,8 +6,6 @@ it answers such peers on their own connection.
 A node that forwards requests dials the same port. Once its hello shows that, the connection is handed over.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Protocol
 

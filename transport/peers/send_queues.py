@@ -8,8 +8,6 @@ nothing urgent is queued and a pong shows that the peer has read the previous ch
 without that rule many chunks could delay a heartbeat.
 """
 
-from __future__ import annotations
-
 from typing import Protocol
 
 

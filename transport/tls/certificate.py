@@ -1,7 +1,5 @@
 """The identity in a verified certificate: the common name, and roles as URIs among the subject alternative names."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Iterable, Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """Checks a process's own certificate, to find problems before another process rejects the certificate."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Iterable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Builds SSL contexts from PEM files, and explains OpenSSL's errors."""
 
-from __future__ import annotations
-
 import os
 import ssl
 from collections.abc import Iterator

@@ -4,8 +4,6 @@
 only if OpenSSL would choose an elliptic curve.
 """
 
-from __future__ import annotations
-
 from io import BytesIO
 
 FALLBACK_CURVE = "prime256v1"
@@ -31,7 +29,7 @@ def leads_to_a_curve(received: bytes | bytearray) -> bool:
         extensions = _entries(hello)
         groups = _vector(extensions[_SUPPORTED_GROUPS], 2)
         shares = _entries(extensions[_KEY_SHARE]) if _KEY_SHARE in extensions else {}
-    except (EOFError, KeyError):
+    except EOFError, KeyError:
         return False
     has_curve = not _CURVES.isdisjoint(iter(lambda: groups.read(2), b""))
     return has_curve and all(group[0] != _FINITE_FIELD for group in shares)

@@ -4,8 +4,6 @@ The event loops' own TLS cannot share a port with plain connections or postpone 
 for every unauthenticated connection, and drops the alert that tells the other end why it was rejected.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import Callable

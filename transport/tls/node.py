@@ -1,7 +1,5 @@
 """A node's certificate and trusted CAs. They are checked when loaded, and reloaded when their files change."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 import time
@@ -187,7 +185,7 @@ class NodeTls:
         self._loaded, self._loaded_s, self._stamp, self._reload_error = loaded, self._now_s(), stamp, ""
         _LOG.info("certificates_reloaded", serial=loaded.certificate.serial, authorities=len(loaded.authorities))
         if distrusted:
-            # Close all TLS connections, because before Python 3.13 ssl cannot say which CA verified a connection.
+            # All TLS connections are closed. Those whose authority is still trusted connect again.
             for session in list(self.sessions):
                 session.fail(TransportError("an authority is no longer trusted"))
 
@@ -232,7 +230,7 @@ class NodeTls:
                 loaded.valid_hosts[host] = True
             except ssl.SSLError as error:  # Other failures, such as expiry, have their own warnings.
                 loaded.valid_hosts[host] = getattr(error, "verify_code", 0) not in WRONG_HOST_CODES
-            except (ValueError, TypeError):  # The host is not a valid host name.
+            except ValueError, TypeError:  # The host is not a valid host name.
                 loaded.valid_hosts[host] = False
         return loaded.valid_hosts[host]
 

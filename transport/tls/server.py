@@ -4,8 +4,6 @@ Until a client has authenticated, its input is processed in small steps within a
 after the TLS handshake, because anyone can complete one and then send a costly stream of tiny records.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import deque

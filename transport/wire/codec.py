@@ -4,8 +4,6 @@ Bodies are msgpack arrays decoded into named tuples: the decoder rejects wrong t
 answers are batched. Handshake bodies are maps, so that older versions can still read them after fields are added.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from enum import IntEnum
 from functools import reduce
@@ -339,7 +337,7 @@ def encode_call(request_id: int, method: str, parameters: dict[str, Any]) -> byt
 def encode_reply(request_id: int, body: Any) -> bytes:
     try:
         data = _encode(Reply(request_id, body))
-    except (OverflowError, TypeError):
+    except OverflowError, TypeError:
         paths: list[Path] = []
         body = _numbers_as_strings(body, (), paths)
         data = _encode(Reply(request_id, {**body, _LONG_NUMBERS: paths} if isinstance(body, dict) else body))

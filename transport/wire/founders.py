@@ -8,8 +8,6 @@ Up to 0.8.0 a majority could found a cluster, and its nodes call themselves new 
 programs may depend on either cluster, and only an operator can choose. Both then go on, and report each other.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from datetime import UTC, datetime
 

@@ -15,8 +15,6 @@ never yields a different frame. Magic and version are checked on arrival, so HTT
 The length is checked before any memory is allocated.
 """
 
-from __future__ import annotations
-
 from struct import Struct
 from typing import NamedTuple
 

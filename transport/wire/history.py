@@ -17,8 +17,6 @@ be wrong, could exclude a healthy majority. Nor does it believe a peer of a late
 the log of their common origin.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 
 from ...base.errors import (

@@ -4,8 +4,6 @@ A client ends a batch with the request that takes it over 2 MiB. The head of an 
 other requests whole, followed by the id of the large one.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgpack

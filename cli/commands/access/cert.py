@@ -1,7 +1,5 @@
 """``fencepost cert init|issue|renew|show``: certificates from the cluster's own CA. No cluster is contacted."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Iterable

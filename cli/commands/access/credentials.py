@@ -1,7 +1,5 @@
 """``fencepost token create|list|revoke`` and ``fencepost cert revoke``."""
 
-from __future__ import annotations
-
 import os
 import re
 import secrets

@@ -1,7 +1,5 @@
 """``fencepost cluster allow``: lets a drill use its resources and sources."""
 
-from __future__ import annotations
-
 import click
 
 from ....api.drill import AllowUse

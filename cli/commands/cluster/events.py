@@ -1,7 +1,5 @@
 """``fencepost cluster events``: elections, activations and each node's recent events."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """``fencepost cluster transfer-leader|step-down``: planned changes of leader."""
 
-from __future__ import annotations
-
 import time
 
 import click

@@ -1,7 +1,5 @@
 """What a restore and a forced recovery say about the hold that follows them."""
 
-from __future__ import annotations
-
 import click
 
 from ....base.holds import RELEASE

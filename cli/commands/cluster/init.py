@@ -1,7 +1,5 @@
 """``fencepost cluster init``: writes one TOML file per node, and a client file with the nodes' addresses."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import tomllib

@@ -1,7 +1,5 @@
 """``fencepost log verify|tail|get``: read-only views of the log, on disk or on a node."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Mapping, Sequence
 from contextlib import aclosing
@@ -26,7 +24,7 @@ POLL_S = 0.2
 
 _INDEX = Column("index", lambda row: f"{row['index']}{'' if row['committed'] else '?'}")
 _FIELDS = ("term", "time=time_ns", "kind=entry_kind", "bytes")
-Batches = AsyncGenerator[list[dict[str, Any]], None]
+Batches = AsyncGenerator[list[dict[str, Any]]]
 """Yields the last entries of the log first, and then each batch of new entries."""
 
 

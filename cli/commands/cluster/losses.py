@@ -1,7 +1,5 @@
 """``fencepost cluster losses|redo|accept``: what was lost when the log or a database went back in time."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Literal

@@ -1,7 +1,5 @@
 """``fencepost machine``: shows and ends what the log records about an application's state machine."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import suppress

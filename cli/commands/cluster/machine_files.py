@@ -1,7 +1,5 @@
 """``fencepost machine import|export``: an SQLite file into a new cluster, and out of a cluster or a backup."""
 
-from __future__ import annotations
-
 import os
 import shlex
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """``fencepost member list|add|promote|remove``: cluster membership."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping, Sequence
 
@@ -21,7 +19,7 @@ from ....api.members import (
     PromoteMember,
     RemoveMember,
 )
-from ....api.method import R, Request, to_wire
+from ....api.method import Request, to_wire
 from ....api.status import GetStatus, Status
 from ....base.errors import FencepostError, NotCaughtUp, OutcomeUnknown
 from ....base.settings import parse_address, parse_name
@@ -317,7 +315,7 @@ def is_responsive(row: Member, within_s: float = SILENT_S) -> bool:
 # -- shared -----------------------------------------------------------------------------------------
 
 
-def change(session: Session, request: Request[R], deadline: float) -> R:
+def change[R](session: Session, request: Request[R], deadline: float) -> R:
     """Ask the leader for a membership change. Raises the leader's error, NoLeader, NoEndpoint or OutcomeUnknown."""
     left_s = max(deadline - time.monotonic(), 0.1)
     try:

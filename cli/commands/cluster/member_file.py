@@ -1,7 +1,5 @@
 """``fencepost member config``: the configuration file for a new node of a running cluster."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

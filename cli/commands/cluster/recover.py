@@ -1,7 +1,5 @@
 """``fencepost cluster recover --unsafe``: continue from one node after losing the majority permanently."""
 
-from __future__ import annotations
-
 import os
 import shlex
 from collections.abc import Mapping

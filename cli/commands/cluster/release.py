@@ -1,7 +1,5 @@
 """``fencepost cluster release``: lets a held cluster begin its work."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from itertools import combinations
 

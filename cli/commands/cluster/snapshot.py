@@ -1,7 +1,5 @@
 """``fencepost snapshot save|inspect|restore``: backups."""
 
-from __future__ import annotations
-
 import importlib
 import os
 import shlex

@@ -1,7 +1,5 @@
 """``fencepost cluster upgrade``: raises the feature level."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import click

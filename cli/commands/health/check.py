@@ -1,7 +1,5 @@
 """``fencepost check``: one-shot health checks for scripts and probes. ``fencepost wait`` polls instead."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from typing import Any

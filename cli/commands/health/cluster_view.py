@@ -4,8 +4,6 @@ Endpoints are only a way in. They go out of date when a member is replaced, and 
 every command that lists nodes, and all advice, starts from a :class:`ClusterView`. :mod:`.survey` gathers its answers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """The health of resources and sources in words, for ``status``, ``resource list`` and ``check health``."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

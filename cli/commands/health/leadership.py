@@ -1,7 +1,5 @@
 """Who leads according to the nodes' statuses, whether a majority agrees, and what to do if nobody leads."""
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 from ....api.findings import of_one_history

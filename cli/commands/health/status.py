@@ -1,7 +1,5 @@
 """``fencepost status``: the state of every node, and whether a majority confirms the leader."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """What ``status`` reports in and under its table: notes on nodes, lanes and sources, and warnings."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 

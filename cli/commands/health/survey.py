@@ -1,7 +1,5 @@
 """Asks the endpoints for their status, and then the members that they name."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """``fencepost wait``: polls until a condition holds."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable

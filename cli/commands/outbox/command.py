@@ -1,7 +1,5 @@
 """``fencepost command list|show|watch``: commands and their outcomes."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import re

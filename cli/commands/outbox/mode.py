@@ -1,7 +1,5 @@
 """``fencepost resource mode``: how strictly a resource treats writes without a token."""
 
-from __future__ import annotations
-
 import click
 
 from ....api.resources import ResourceMode, SetMode

@@ -1,7 +1,5 @@
 """``fencepost command cancel|retry|redrive|resolve|discard|dismiss``: an operator's requests about commands."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Sends an operator's request for each command of a selection, and collects the answers."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """``fencepost resource list|pause|resume|fences|claim|release``: the protected resources, and their fences."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 

@@ -1,7 +1,5 @@
 """``fencepost source init``."""
 
-from __future__ import annotations
-
 import os
 import shlex
 from pathlib import Path

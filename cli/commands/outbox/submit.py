@@ -1,7 +1,5 @@
 """``fencepost submit``: one command, or a file of them."""
 
-from __future__ import annotations
-
 import asyncio
 import codecs
 import time
@@ -69,7 +67,7 @@ failed. A bulk run returns the first that applies: 5, 3 or 4, 6, 8, 2."""
 def _encoding(_: click.Context, __: click.Parameter, name: str | None) -> str:
     try:
         "".encode(name or "utf-8")  # This also refuses codecs that are not for text.
-    except (LookupError, UnicodeError):
+    except LookupError, UnicodeError:
         raise click.BadParameter(f"{name!r} is not a known encoding, such as cp1252 or shift_jis") from None
     codec = codecs.lookup(name or "utf-8").name
     return "" if codec.startswith(("utf-8", "utf-16", "utf-32")) else codec  # The reader detects these itself.

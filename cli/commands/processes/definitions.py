@@ -1,7 +1,5 @@
 """``fencepost definitions``: the nodes' shared file, from an outbox."""
 
-from __future__ import annotations
-
 import sys
 import tomllib
 from contextlib import redirect_stdout

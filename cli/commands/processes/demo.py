@@ -1,7 +1,5 @@
 """``fencepost demo``."""
 
-from __future__ import annotations
-
 import secrets
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """``fencepost dev``: a throw-away node for development."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

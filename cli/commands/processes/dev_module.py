@@ -1,7 +1,5 @@
 """``fencepost dev MODULE:OUTBOX``: a node in a child process, which is replaced whenever the code changes."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

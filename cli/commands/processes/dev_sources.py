@@ -1,7 +1,5 @@
 """Prepares the databases of ``fencepost dev``. ``sources.agreement.cluster_ids`` says which it may take over."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Iterable

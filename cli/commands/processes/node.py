@@ -1,7 +1,5 @@
 """``fencepost node init|start|check-config``."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Awaitable, Callable, Mapping
 from pathlib import Path

@@ -1,7 +1,5 @@
 """``fencepost proxy``: an HTTP proxy that checks fencing tokens for an API that cannot check them itself."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """``fencepost worker``: serves an outbox's handlers to a cluster."""
 
-from __future__ import annotations
-
 import click
 
 from ....base.settings import parse_address

@@ -1,7 +1,5 @@
 """``fencepost record append``."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """Converts between the bytes of a record and what the command line takes and shows."""
 
-from __future__ import annotations
-
 import base64
 from contextlib import suppress
 from typing import Any

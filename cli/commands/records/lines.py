@@ -5,8 +5,6 @@ however the input is cut into batches. A batch is one request, and the next is s
 records that were appended are always the beginning of the input.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import AsyncIterator, Iterator, Sequence

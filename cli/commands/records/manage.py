@@ -1,7 +1,5 @@
 """``fencepost record info|truncate`` and ``fencepost cursor``."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import click

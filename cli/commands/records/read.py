@@ -1,7 +1,5 @@
 """``fencepost record read|follow``: prints records page by page, so that memory does not grow."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any

@@ -1,7 +1,5 @@
 """``fencepost lead`` and ``fencepost lock``: run a program while holding a scope."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

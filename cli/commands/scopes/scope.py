@@ -1,7 +1,5 @@
 """``fencepost scope``: shows which process holds each scope, and can make a holder resign."""
 
-from __future__ import annotations
-
 import asyncio
 
 import click

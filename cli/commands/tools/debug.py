@@ -4,8 +4,6 @@ An external tool interrupts ``storage-workload``, and ``storage-recover`` then c
 the test harness lazily.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import click

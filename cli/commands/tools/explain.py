@@ -1,7 +1,5 @@
 """``fencepost explain``: the cause and remedy of each error code."""
 
-from __future__ import annotations
-
 import textwrap
 
 import click

@@ -5,8 +5,6 @@ have granted its claim, and the leader must have applied the activation entry. T
 still leads.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from ....base.token import FencingToken

@@ -1,7 +1,5 @@
 """Every answer to a client or operator agrees with what the resource holds, also after a restore."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 

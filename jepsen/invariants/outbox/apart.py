@@ -1,7 +1,5 @@
 """Commands that were interrupted twice run one at a time, so that one which kills its process ends alone."""
 
-from __future__ import annotations
-
 from ....outbox.state.command_state import CommandState
 from ...sim.resource import OutsideResource, ResourceCall
 from ..property import Property

@@ -1,7 +1,5 @@
 """No node exceeds a resource's concurrency limit (docs/lifecycle.md)."""
 
-from __future__ import annotations
-
 from ....base.token import FencingToken
 from ..observed import ObservedNode
 from ..property import Property

@@ -1,7 +1,5 @@
 """Helpers for reading a resource's record of calls."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from ....outbox.resource import AttemptStatus

@@ -1,7 +1,5 @@
 """The properties of effects, checked on each resource's own record of calls."""
 
-from __future__ import annotations
-
 from collections import Counter
 from operator import attrgetter
 

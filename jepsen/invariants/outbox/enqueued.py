@@ -4,8 +4,6 @@ The expectations come from the application's own list of the changes that it has
 so a restore takes it back together with the outbox. Other properties compare each node's list with the committed log.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """The properties of fencing tokens, checked on each resource's own record of calls."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from ....base.errors import DuplicateGeneration, StaleLeader

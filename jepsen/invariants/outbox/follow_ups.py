@@ -4,8 +4,6 @@ The expected follow-ups are derived from the simulated resources' own definition
 that fails to write those definitions to the log. The properties in ``effects`` check follow-ups like any other command.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """What clients and operators asked for is honoured: the order of their submissions, and their cancellations."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from ....base.token import FencingToken

@@ -4,8 +4,6 @@ The rules are deliberately implemented a second time here. Comparing replicas wo
 machine, because all replicas share it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 

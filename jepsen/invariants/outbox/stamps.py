@@ -1,7 +1,5 @@
 """The log and a source each record only what is already durable at the other."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from ....raft.core.entry import Entry, EntryKind

@@ -1,7 +1,5 @@
 """Pauses and rate limits hold, also across failovers."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from ....base.token import FencingToken

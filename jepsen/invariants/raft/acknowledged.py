@@ -2,8 +2,6 @@
 unless a failed command is redriven or a lost effect is redone (docs/lifecycle.md).
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from ....outbox.requests import Answer, AnswerStatus, Wait

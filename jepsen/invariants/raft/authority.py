@@ -4,8 +4,6 @@ The time of the last contact with a peer is the time at which the leader sent th
 answered in this term.
 """
 
-from __future__ import annotations
-
 from ....raft.core.messages import AppendEntries, InstallSnapshot, Message
 from ....raft.core.quorum import quorum_value
 from ..observed import Leadership, ObservedNode

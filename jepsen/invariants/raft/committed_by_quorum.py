@@ -4,8 +4,6 @@ The check reads the simulated disks, and does not rely on what the leader believ
 old and the new voters need a majority.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from ....raft.core.entry import Entry

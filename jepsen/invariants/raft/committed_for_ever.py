@@ -4,8 +4,6 @@ Disks that the test has wiped, restored or damaged are exempt. If a majority of 
 may be lost.
 """
 
-from __future__ import annotations
-
 from ....raft.core.events import Persist
 from ..image import LogImage
 from ..ledger import all_voters, lacking

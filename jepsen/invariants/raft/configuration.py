@@ -2,8 +2,6 @@
 majorities, and removed ids never return (thesis chapter 4).
 """
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 from ....raft.core.configuration import Configuration

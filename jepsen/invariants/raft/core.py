@@ -1,7 +1,5 @@
 """Checks ``raft.core.invariants`` after every event."""
 
-from __future__ import annotations
-
 from ....raft.core.events import Actions, Event, Tick
 from ....raft.core.invariants import Summary, check, check_step
 from ..observed import ObservedNode

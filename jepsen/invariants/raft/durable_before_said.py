@@ -2,8 +2,6 @@
 disk.
 """
 
-from __future__ import annotations
-
 from ....raft.core.messages import (
     AppendEntriesResponse,
     InstallSnapshot,

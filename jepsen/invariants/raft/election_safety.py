@@ -1,7 +1,5 @@
 """Election safety: at most one leader in a term, elected by the durable votes of a quorum (thesis figure 3.2)."""
 
-from __future__ import annotations
-
 from ..ledger import all_voters, lacking
 from ..observed import Leadership, ObservedNode
 from ..property import Property

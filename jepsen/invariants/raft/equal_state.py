@@ -3,8 +3,6 @@
 A check costs time proportional to the state, so checks become rarer as the log grows.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from ....outbox.state.invariants import check

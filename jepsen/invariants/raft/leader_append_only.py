@@ -1,7 +1,5 @@
 """Leader append-only: a leader never deletes or replaces an entry of its own log (thesis figure 3.2)."""
 
-from __future__ import annotations
-
 from ....raft.core.events import Persist, Role
 from ....raft.core.invariants import Summary
 from ..observed import ObservedNode

@@ -1,7 +1,5 @@
 """Leader completeness: what was committed in a term is in the log of every later leader (thesis figure 3.2)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from ....raft.core.entry import Entry

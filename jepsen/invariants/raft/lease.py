@@ -5,8 +5,6 @@ after a leadership transfer. It also does not allow for clock drift. The stricte
 such exceptions.
 """
 
-from __future__ import annotations
-
 from copy import copy
 
 from ....raft.core.events import Actions, Campaign, Event, Role

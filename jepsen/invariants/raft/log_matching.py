@@ -1,7 +1,5 @@
 """Log matching: logs that share an entry's index and term are identical up to that entry (thesis figure 3.2)."""
 
-from __future__ import annotations
-
 from ....raft.core.entry import Entry
 from ....raft.core.events import Persist
 from ....raft.core.invariants import Summary

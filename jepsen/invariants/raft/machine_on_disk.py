@@ -4,8 +4,6 @@ A snapshot, which lets the log be compacted, covers only what the machine has sy
 every member is connected and has the new one. Its indexes keep the order that docs/contributing/machines.md gives.
 """
 
-from __future__ import annotations
-
 from itertools import pairwise
 from typing import Any
 

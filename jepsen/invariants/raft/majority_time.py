@@ -2,8 +2,6 @@
 earlier than every clock.
 """
 
-from __future__ import annotations
-
 from ....base.units import SECOND
 from ....raft.core.entry import EntryKind
 from ....raft.core.events import Persist, Role

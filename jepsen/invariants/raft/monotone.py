@@ -3,8 +3,6 @@
 A restart recovers exactly the durable state plus a prefix of the pending writes.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from ....raft.core.entry import Entry, Snapshot

@@ -2,8 +2,6 @@
 of its own term (thesis section 4.1 and its 2015 correction).
 """
 
-from __future__ import annotations
-
 from ....raft.core.entry import EntryKind
 from ....raft.core.events import Persist, Role
 from ....raft.core.invariants import Summary

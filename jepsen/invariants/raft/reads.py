@@ -2,8 +2,6 @@
 write (thesis section 6.4).
 """
 
-from __future__ import annotations
-
 from ....outbox.requests import Answer
 from ....raft.core.events import Actions, Event, Read, ReadReady, Role
 from ....raft.core.invariants import Summary

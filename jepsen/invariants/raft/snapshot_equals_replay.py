@@ -1,7 +1,5 @@
 """Restoring a snapshot gives the same state as applying the log up to the snapshot's index (thesis chapter 5)."""
 
-from __future__ import annotations
-
 from ....raft.core.entry import Snapshot
 from ....raft.core.events import Actions, Event, SnapshotReceived, SnapshotTaken
 from ....raft.core.invariants import Summary

@@ -1,7 +1,5 @@
 """State machine safety: no two nodes commit or apply different entries at one index (thesis figure 3.2)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from ....raft.core.entry import Entry, Snapshot

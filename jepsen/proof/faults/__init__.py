@@ -1,7 +1,5 @@
 """Every kind of fault, by name. Plans refer to these names, and the modules here implement them."""
 
-from __future__ import annotations
-
 from . import (
     clients,
     clock,

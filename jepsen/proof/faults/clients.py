@@ -1,7 +1,5 @@
 """Difficult client behaviour: bursts, repeats, garbage, and reads at moments when a stale answer is most likely."""
 
-from __future__ import annotations
-
 from random import Random
 from uuid import UUID
 

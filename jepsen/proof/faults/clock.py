@@ -1,7 +1,5 @@
 """Clock faults: jumps of the wall clock, skew and drift."""
 
-from __future__ import annotations
-
 from ....base.units import SECOND
 from ..stage import Stage
 from .kind import kind, lasting, number, one_of, target_node

@@ -1,7 +1,5 @@
 """Disk faults. Permanent damage is limited to a minority of nodes; other faults may hit them all."""
 
-from __future__ import annotations
-
 import errno
 
 from ....base.units import MILLISECOND

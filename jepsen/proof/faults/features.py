@@ -1,7 +1,5 @@
 """Uses of the outbox that are harmless alone. A run draws several, so that they meet each other and the faults."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from random import Random

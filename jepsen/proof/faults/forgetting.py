@@ -4,8 +4,6 @@ These faults happen at the end of the fault phase, and are counted then. Each fi
 so that there is certainly something to forget.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Mistakes and losses that could give a cluster a second history. Each ends in a restore or a forced recovery."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from ....base.units import MILLISECOND, SECOND

@@ -1,7 +1,5 @@
 """Faults of the client processes that hold scopes. Only plans that run such processes include these faults."""
 
-from __future__ import annotations
-
 from ....base.units import MILLISECOND
 from ...sim.node import SimNode
 from ...sim.users.holders import HolderProcess

@@ -1,12 +1,10 @@
 """Declares kinds of fault: how a plan draws their parameters, and how they are injected."""
 
-from __future__ import annotations
-
-import inspect
 from collections.abc import Callable
 from random import Random
 from typing import Any, NamedTuple
 
+from ....base.signatures import signature_of
 from ....base.units import MILLISECOND
 from ..plan import Parameters
 from ..stage import Stage
@@ -43,7 +41,7 @@ class Kind(NamedTuple):
         # Convert each parameter to the type that is normally drawn. A plan edited by hand may have 1e9 for an integer.
         types = {name: type(value) for name, value in self.draw(Random(0)).items()}
         drawn = {name: types[name](value) for name, value in parameters.items() if name in types}
-        _, *wanted = inspect.signature(self.act).parameters
+        _, *wanted = signature_of(self.act).parameters
         arguments = [TARGETS[name](stage, drawn) if name in TARGETS else drawn[name] for name in wanted]
         return None not in arguments and self.act(stage, *arguments) is not False
 

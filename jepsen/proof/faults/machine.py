@@ -1,7 +1,5 @@
 """Faults for a state machine on disk."""
 
-from __future__ import annotations
-
 from random import Random
 
 from ....base.units import MILLISECOND

@@ -1,7 +1,5 @@
 """Membership changes and leadership transfers, often interrupted by another fault."""
 
-from __future__ import annotations
-
 from ....base.units import MILLISECOND
 from ..stage import Stage, between
 from .kind import kind, lasting, number, one_of, target_node

@@ -1,7 +1,5 @@
 """Faults of the messages and connections between nodes, and between nodes and clients."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 from ....base.units import MILLISECOND, SECOND

@@ -1,7 +1,5 @@
 """The application's database goes back in time. The operator follows the printed remedy, and the work goes on."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

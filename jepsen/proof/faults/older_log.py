@@ -1,7 +1,5 @@
 """All nodes start on the wrong disks. The run follows both ways out: the right disks, and the printed remedy."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from ....base.units import SECOND

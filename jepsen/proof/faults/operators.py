@@ -1,7 +1,5 @@
 """Operator actions on commands, resources and the whole cluster, at awkward moments."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from random import Random

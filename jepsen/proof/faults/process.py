@@ -1,7 +1,5 @@
 """Process faults: kills, shutdowns, pauses, slow event loops and unnecessary elections."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from ....base.units import MILLISECOND, SECOND

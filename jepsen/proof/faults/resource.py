@@ -1,7 +1,5 @@
 """Faults of external resources, and of the calls to them."""
 
-from __future__ import annotations
-
 from ....base.units import MILLISECOND, SECOND
 from ...sim.resource import OutsideResource
 from ..stage import Stage

@@ -1,7 +1,5 @@
 """A member needs many chunk timeouts to load a snapshot, while writes go on."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from ....base.units import MILLISECOND, SECOND

@@ -3,8 +3,6 @@
 Each state is the result of a legal history. The real stores write it to the disks before the run begins.
 """
 
-from __future__ import annotations
-
 from . import commands, logs, members, snapshots
 from .past import INITIAL_STATES, InitialState
 

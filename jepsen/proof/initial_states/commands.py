@@ -1,7 +1,5 @@
 """Initial states in which a leader died while it was executing commands."""
 
-from __future__ import annotations
-
 from ....base.token import FencingToken
 from ....base.units import SECOND
 from ....outbox.resource import Attempt, Guarantee

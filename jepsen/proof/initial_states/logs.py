@@ -1,7 +1,5 @@
 """Initial states with diverged logs and votes: figures from the Raft paper, and interrupted elections."""
 
-from __future__ import annotations
-
 from functools import partial
 from itertools import groupby
 

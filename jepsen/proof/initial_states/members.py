@@ -1,7 +1,5 @@
 """Initial states in the middle of a membership change."""
 
-from __future__ import annotations
-
 from ....raft.core.configuration import Configuration
 from .past import Disk, Log, Past, initial_state
 

@@ -1,7 +1,5 @@
 """Builds the contents of the nodes' disks in memory, and writes them with the real stores before a run."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Initial states in which a follower needs a snapshot."""
 
-from __future__ import annotations
-
 from .past import Disk, Log, Past, initial_state
 
 

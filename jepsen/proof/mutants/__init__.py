@@ -1,7 +1,5 @@
 """One-line bugs for every part of the product and for its checkers. ``make prove`` must catch every one."""
 
-from __future__ import annotations
-
 from . import (
     answers,
     checkers,

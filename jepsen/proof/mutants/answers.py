@@ -3,8 +3,6 @@
 Each bug shows only after an operator's request, a restore or an unusual client request.
 """
 
-from __future__ import annotations
-
 from ....api.proposals import envelope
 from ....client.uncertainty import after_unknown
 from ....machines.hosts.memory.state import EmbeddedMachine

@@ -3,8 +3,6 @@
 The histories that expose them are in ``rigs/proof/histories.py``.
 """
 
-from __future__ import annotations
-
 from ....testing.checkers import Append, Fenced, Register, fence_properties, settling
 from ....testing.checkers.search import _Search
 from .mutant import mutants_of

@@ -1,7 +1,5 @@
 """Bugs in activation, dispatch and the answers to clients."""
 
-from __future__ import annotations
-
 from ....outbox.dispatch import policy
 from ....outbox.dispatch.authority import Authority
 from ....outbox.dispatch.barrier import NoOpBarrier

@@ -1,7 +1,5 @@
 """Bugs in what a state machine enqueues, and in the endings that it gets."""
 
-from __future__ import annotations
-
 from ....machines.applying import endings, snapshot_head
 from ....machines.applying.applier import ProposalApplier
 from ....machines.hosts.disk.state import DiskState

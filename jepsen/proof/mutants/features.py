@@ -1,7 +1,5 @@
 """Bugs that show only where two features meet, such as a backlog limit and a lane, or a cancellation and a retry."""
 
-from __future__ import annotations
-
 from ....api.handlers.commands import CommandCalls
 from ....client.engine import Engine
 from ....outbox.dispatch.choosing import interruptions

@@ -1,7 +1,5 @@
 """Bugs that lose, duplicate or reorder follow-ups."""
 
-from __future__ import annotations
-
 from ....outbox.dispatch.follow_ups import FollowUps
 from ....outbox.state import follow_up_ids, follow_ups, snapshot
 from .mutant import mutants_of

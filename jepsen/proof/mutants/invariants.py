@@ -1,7 +1,5 @@
 """Bugs in the simulator's property checks. Each makes a check miss a planted product bug that it normally catches."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Bugs that show only with a state machine that is slow to load, or that is on disk."""
 
-from __future__ import annotations
-
 from ....machines.applying.applier import ProposalApplier
 from ....machines.hosts.disk.state import DiskState
 from ....machines.hosts.staging import Staging

@@ -1,7 +1,5 @@
 """Bugs in the outbox's state transitions and snapshots."""
 
-from __future__ import annotations
-
 from ....outbox.state import bookkeeping, capture, lifecycle, operator_requests
 from ....outbox.state import snapshot as outbox_snapshot
 from ....outbox.state.archive import Archive

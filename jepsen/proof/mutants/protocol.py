@@ -1,7 +1,5 @@
 """Bugs in the Raft protocol: elections, logs, commitment, membership, snapshots and reads."""
 
-from __future__ import annotations
-
 from ....raft.core import (
     append_entries,
     commitment,

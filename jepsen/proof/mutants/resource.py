@@ -1,7 +1,5 @@
 """Bugs in a resource's fence and deduplication."""
 
-from __future__ import annotations
-
 from ....resources.common.ledger import records as ledger
 from ...sim.memory_resource import FakeResource
 from .mutant import mutants_of

@@ -1,7 +1,5 @@
 """Bugs in leases and scopes: in the state machine, the leader, the holder and the guard."""
 
-from __future__ import annotations
-
 from ....client.lease import Lease
 from ....client.session import Session
 from ....leases.service.keeper import LeaseKeeper

@@ -1,7 +1,5 @@
 """Bugs that show only after the log or a database has gone back in time."""
 
-from __future__ import annotations
-
 from ....outbox.dispatch.choosing.queue import DispatchQueue
 from ....outbox.dispatch.ledger_check import LedgerCheck
 from ....outbox.dispatch.tenure import Tenure

@@ -1,7 +1,5 @@
 """Bugs in syncing, recovery and corruption detection."""
 
-from __future__ import annotations
-
 from ....storage import statefiles
 from ....storage.log import chain, records, recovery
 from ....storage.log import store as log_store

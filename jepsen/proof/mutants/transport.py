@@ -1,7 +1,5 @@
 """Bugs in the framing and encoding of messages, and in the handshake."""
 
-from __future__ import annotations
-
 from ....server.history import HistoryKeeper
 from ....storage.backup import restore
 from ....transport.wire import codec

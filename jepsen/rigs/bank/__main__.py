@@ -1,7 +1,5 @@
 """Runs examples/bank in five processes under faults, and audits its accounts. Exits with 1 on a failure."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 from functools import partial

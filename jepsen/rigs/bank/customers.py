@@ -1,7 +1,5 @@
 """Customers that withdraw on every node. Each request is retried under its id until it is answered."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from functools import partial

@@ -1,7 +1,5 @@
 """The program under test: the example, with its provider in the rig's process. It uses only public names."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """The example's provider as a server. If the nodes opened its file, a frozen one could lock the others out."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import runpy

@@ -1,7 +1,5 @@
 """What must hold after a run of the bank. Each function yields a sentence for each violation."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """One run: the bank's customers under the nemesis, and then the audit."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """``python -m fencepost.jepsen.rigs.cluster run``, which ``make outbox`` runs. Exits with 1 if a check fails."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import sys

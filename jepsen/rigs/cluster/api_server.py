@@ -1,7 +1,5 @@
 """Runs the test HTTP API as a process."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

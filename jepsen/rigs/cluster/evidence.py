@@ -1,7 +1,5 @@
 """Reads the cluster's log and each resource's own records after all nodes have stopped."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Mapping
 from contextlib import closing

@@ -1,7 +1,5 @@
 """The parts of a node's machine that the nemesis can break: wall clock, file descriptors and log reader."""
 
-from __future__ import annotations
-
 import asyncio
 import mmap
 import os

@@ -7,8 +7,6 @@ not checked. Each call is logged before it is answered, and the log is the API's
 ``{"pause_ms": n}`` in the body delays the decision. GET /ANY/KEY says whether a key was applied.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

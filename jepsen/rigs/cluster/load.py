@@ -1,7 +1,5 @@
 """Submits commands at a fixed rate, retrying each under its id until its outcome is known."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator, Callable, Sequence

@@ -1,7 +1,5 @@
 """Faults injected while the cluster works: into the leader, its network, its host, and the resources' servers."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

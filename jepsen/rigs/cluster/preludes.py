@@ -3,8 +3,6 @@
 tests/end_to_end/test_outbox_run.py and tests/sources/test_faults.py start clusters with them.
 """
 
-from __future__ import annotations
-
 _NO_MEMORY = """
 from fencepost.resources.sqlite import tables as sqlite_tables
 sqlite_tables.SCHEMA = tuple(text.replace("CREATE UNIQUE INDEX", "CREATE INDEX") for text in sqlite_tables.SCHEMA)

@@ -1,7 +1,5 @@
 """One run: start a cluster and its resources, apply load and faults together, then check the records."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """A seeded workload for SQLite, PostgreSQL and an HTTP API."""
 
-from __future__ import annotations
-
 import json
 import random
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """``make judge``: runs seeds on real processes. Exits with 8 if one fails, and keeps the folder of that one."""
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import os

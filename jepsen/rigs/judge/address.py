@@ -1,7 +1,5 @@
 """The database's address, such as a name or a floating IP, and a pooler that may stand before it."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import threading

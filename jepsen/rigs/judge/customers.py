@@ -1,7 +1,5 @@
 """The load: customers who place orders, cancel them and ask for refunds through the shop's web servers."""
 
-from __future__ import annotations
-
 import json
 import math
 import random
@@ -56,7 +54,7 @@ class Customers:
                     return connection.getresponse().status == 200
                 except ConnectionRefusedError:
                     continue
-                except (OSError, HTTPException):
+                except OSError, HTTPException:
                     break
         return False
 

@@ -1,7 +1,5 @@
 """Counts the risky situations that each restore has met, so that a series cannot pass by meeting none. No I/O."""
 
-from __future__ import annotations
-
 import math
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """The shop's database, as its administrator sees it."""
 
-from __future__ import annotations
-
 import shutil
 import signal
 import sqlite3

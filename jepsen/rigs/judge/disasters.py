@@ -1,7 +1,5 @@
 """Events in which the log goes back in time or is overtaken by a copy, and the printed way out of each."""
 
-from __future__ import annotations
-
 import math
 import re
 import shutil
@@ -11,7 +9,6 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 from ....server.config.cluster_files import client_address
 from .dangers import Backup, Dangers, unmet
@@ -28,10 +25,9 @@ BACKUP_AGE_S = 15.0
 """In a series of restores, the customers order for this long after each backup."""
 DUE_IN_S = 10.0
 """In a series of restores, some charges are scheduled this far ahead just before each backup."""
-Copy = TypeVar("Copy")
 
 
-def move_on_from(site: Site, copy: Callable[[], Copy]) -> Copy:
+def move_on_from[Copy](site: Site, copy: Callable[[], Copy]) -> Copy:
     """Take a copy, and then place, cancel and execute more work, so that the copy is outdated in each of these ways."""
     withdrawn = site.customers.place(in_s=12)
     site.customers.place(in_s=3)

@@ -1,7 +1,5 @@
 """Events in which the shop's database is replaced by a standby or a backup, while work is in progress."""
 
-from __future__ import annotations
-
 import itertools
 import math
 import time

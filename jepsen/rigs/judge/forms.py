@@ -1,7 +1,5 @@
 """The two forms in which docs/production.md deploys an application, and the manual's procedures for each."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from abc import ABC, abstractmethod

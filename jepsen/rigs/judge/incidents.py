@@ -1,7 +1,5 @@
 """Events that lose no data. Each returns once its cause has been repaired."""
 
-from __future__ import annotations
-
 import json
 import signal
 

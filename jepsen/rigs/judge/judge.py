@@ -1,7 +1,5 @@
 """Gathers the evidence: the shop's tables, the providers' records and what the checks and lists say."""
 
-from __future__ import annotations
-
 import json
 import math
 import time

@@ -1,7 +1,5 @@
 """Rule 4: ``cluster losses`` lists what the shop's tables and the providers show as lost. Nothing here does I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """The person whom an alarm calls, and who does only what it prints."""
 
-from __future__ import annotations
-
 import json
 import re
 import time

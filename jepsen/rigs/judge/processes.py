@@ -1,7 +1,5 @@
 """Runs the product's programs with the product's interpreter, and restarts them as a supervisor would."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """The shop's providers: payments and shipping, which recognise idempotency keys, and mail, which does not."""
 
-from __future__ import annotations
-
 import json
 import threading
 import time

@@ -1,7 +1,5 @@
 """The operator's way from a backup or a surviving node to a cluster that works, as docs/backup.md describes it."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import time

@@ -1,7 +1,5 @@
 """What the judge knows, and what it concludes from that. Nothing here does I/O or reads a clock."""
 
-from __future__ import annotations
-
 import math
 import re
 from collections import Counter, defaultdict

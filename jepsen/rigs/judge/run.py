@@ -1,7 +1,5 @@
 """Draws a plan from a seed, and carries it out."""
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Callable

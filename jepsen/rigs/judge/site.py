@@ -1,7 +1,5 @@
 """One installation of the shop, with its customers, its operator and the judge."""
 
-from __future__ import annotations
-
 import random
 import textwrap
 import time

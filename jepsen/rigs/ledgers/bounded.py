@@ -1,7 +1,5 @@
 """Reads the ledger that file and S3 resources store as one document."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

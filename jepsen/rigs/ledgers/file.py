@@ -1,7 +1,5 @@
 """Reads the ledger of a file resource."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Reads the ledger of PostgreSQL resources."""
 
-from __future__ import annotations
-
 from ....base.errors import CheckFailed
 from ....resources.common.ledger.audit import QUERIES, ledger_of
 from ....resources.common.ledger.records import Ledger

@@ -1,7 +1,5 @@
 """Reads the ledger of a Redis resource."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from ....base.errors import CheckFailed

@@ -1,7 +1,5 @@
 """Reads the ledger of an S3 resource."""
 
-from __future__ import annotations
-
 from ....base.errors import CheckFailed, FencepostError
 from ....resources.common.ledger.records import Ledger
 from ....resources.s3.adapter import read_object

@@ -1,7 +1,5 @@
 """Runs a Log under faults, in the simulation and in five processes. Exits with 1 on a failure."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 from collections import Counter

@@ -4,8 +4,6 @@ A user notes a question before it asks, and an answer after it has come. The ord
 which they can have happened, and no clock is needed.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import suppress

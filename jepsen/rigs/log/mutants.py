@@ -1,7 +1,5 @@
 """Bugs in ``Log``, which the simulation must catch."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from ....client.log import sending

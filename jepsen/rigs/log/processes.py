@@ -1,7 +1,5 @@
 """One run in five real processes, under the faults of the store's nemesis."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator, Callable

@@ -1,7 +1,5 @@
 """The program under test: a node with a ``Log``, and its users. It uses only public names."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from typing import Any

@@ -1,7 +1,5 @@
 """What must hold for the users of a log, in real processes and in the simulation alike."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field

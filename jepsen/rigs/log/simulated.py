@@ -1,7 +1,5 @@
 """One seed on virtual time: real ``Node``s and a ``Client`` in a simulated test cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import tempfile
 from collections import Counter

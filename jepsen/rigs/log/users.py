@@ -1,7 +1,5 @@
 """The users of a log. The same ones run inside the nodes and on clients, and use only public names."""
 
-from __future__ import annotations
-
 import asyncio
 import traceback
 from collections import deque

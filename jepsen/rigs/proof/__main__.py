@@ -1,7 +1,5 @@
 """``python -m fencepost.jepsen.rigs.proof prove|soak|stack``: what ``make prove``, ``soak`` and ``stack`` run."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 import time

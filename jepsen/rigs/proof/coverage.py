@@ -1,7 +1,5 @@
 """Tracks which faults and starting states a set of runs has covered."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field

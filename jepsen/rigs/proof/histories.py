@@ -1,7 +1,5 @@
 """Small histories with known verdicts, which expose the mutants of the history checkers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """What the report says about one run, besides its result."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from ....base.token import FencingToken

@@ -2,8 +2,6 @@
 search for such a mutant tries first.
 """
 
-from __future__ import annotations
-
 from ....base.levels import FORGOTTEN_IDS_LEVEL
 from ....raft.core.level import FLOOR_LEVEL
 from ...proof.plan import Parameters

@@ -1,7 +1,5 @@
 """Aggregates the results of ``make prove``, as text and JSON."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Runs seeds and mutant trials in parallel. The verdict depends only on counts, and not on the machine's speed."""
 
-from __future__ import annotations
-
 import gc
 import itertools
 import multiprocessing

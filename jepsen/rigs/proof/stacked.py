@@ -1,7 +1,5 @@
 """Short runs that aim at recovery: resources are restored, leaders fail, and then data goes back once or twice."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from ....base.units import SECOND

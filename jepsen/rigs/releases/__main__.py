@@ -1,7 +1,5 @@
 """Simulates careless releases of an embedded program. Exits with 1 if a seed fails or a planted fault is missed."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 import time

@@ -1,7 +1,5 @@
 """Callers that pay, retry and read on any node, and record what they are told."""
 
-from __future__ import annotations
-
 import asyncio
 from uuid import UUID
 
@@ -98,7 +96,7 @@ class Callers:
             return False
         try:
             is_altered, seen = await fleet.read(name, lambda db: (fleet.is_edited(name), glance(db)), TIMEOUT_S)
-        except (FencepostError, KeyError):  # The second is what has stopped the node.
+        except FencepostError, KeyError:  # The second is what has stopped the node.
             return False
         if not is_altered:
             self._history.reads.append(Read(name, acknowledged, *seen))

@@ -1,7 +1,5 @@
 """A simulated cluster whose nodes run different releases, with a supervisor, a monitor and an operator."""
 
-from __future__ import annotations
-
 import asyncio
 import importlib.util
 import re
@@ -13,7 +11,7 @@ from contextlib import asynccontextmanager, closing, suppress
 from pathlib import Path
 from random import Random
 from traceback import format_exception_only
-from typing import Any, TypeVar
+from typing import Any
 
 from ....api.findings import LAGS
 from ....base.errors import FencepostError
@@ -22,7 +20,6 @@ from ....testing.embedded.cluster import Cluster
 from .majorities import Majorities, Voter
 from .rules import CAUSES, FLIPPED, Flaws, History, State
 
-T = TypeVar("T")
 Traits = frozenset[str]
 
 TICK_S = 0.25
@@ -161,7 +158,7 @@ class Fleet(Cluster[Any]):
     def is_edited(self, name: str) -> bool:
         return any("accounts" in flaw for flaw in self.flaws[name])
 
-    async def read(self, name: str, query: Callable[[sqlite3.Connection], T], timeout_s: float) -> T:
+    async def read[T](self, name: str, query: Callable[[sqlite3.Connection], T], timeout_s: float) -> T:
         machine = self.machines[name]
         return await self.nodes[name].read(lambda db=None: query(db or machine.db), timeout_s=timeout_s)
 

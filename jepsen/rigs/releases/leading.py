@@ -1,7 +1,5 @@
 """The stories for ``apply_on="leader"``. A majority of the nodes always stays sound, so no violation is excused."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Decides which verdicts are acceptable in a story. It uses the nodes' programs and files, not their own opinions."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Callable, Hashable, Sequence
 from math import inf, log2

@@ -1,7 +1,5 @@
 """Bugs in the verdicts and the trials. Each is listed with a seed that catches it, which is tried first."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from ....machines.applying.applier import ProposalApplier

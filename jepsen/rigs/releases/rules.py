@@ -1,7 +1,5 @@
 """What a run has observed, and the rules that it must satisfy."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence

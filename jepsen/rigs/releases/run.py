@@ -1,7 +1,5 @@
 """One seed: draw a fleet and a story, and check what came of it."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import tempfile

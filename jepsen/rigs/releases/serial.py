@@ -4,8 +4,6 @@ The journal gives the serial order of the payments. Each run of ``apply`` makes 
 run an answer, a row or a mail has come.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """What happens to a fleet: releases, mishaps with files, and faults of nodes and the network."""
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """``python -m fencepost.jepsen.rigs.report storm --out FILE`` regenerates the retry storm chart."""
 
-from __future__ import annotations
-
 import argparse
 from pathlib import Path
 

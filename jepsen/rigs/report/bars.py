@@ -1,7 +1,5 @@
 """Deterministic SVG bar charts that share a time axis."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 from xml.sax.saxutils import escape

@@ -4,8 +4,6 @@ Three simulated nodes start with all commands pending. Every ten seconds the lea
 endpoint works, one refuses connections, one takes two seconds per call, and one always returns a retryable error.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple

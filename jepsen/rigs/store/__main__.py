@@ -3,8 +3,6 @@
 Exits with 1 on a failure.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import sys

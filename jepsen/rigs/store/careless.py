@@ -7,8 +7,6 @@ While two releases compute different outcomes, only the nodes of one can serve, 
 With ``apply_on="leader"``, no release may make a node differ.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import sqlite3

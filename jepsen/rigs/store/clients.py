@@ -1,7 +1,5 @@
 """Clients that read, write and compare-and-set on every node, and record a history."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from contextlib import suppress

@@ -4,8 +4,6 @@ A fault lasts for a number of commands, not for a time, and counts only once its
 makes a run longer, but not weaker.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import shutil

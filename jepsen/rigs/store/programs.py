@@ -1,7 +1,5 @@
 """Five processes of a program that embeds a node and calls ``serving.serve``."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import signal

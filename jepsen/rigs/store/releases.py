@@ -3,8 +3,6 @@
 A release is a real change of the source, because nodes tell their builds apart by it.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

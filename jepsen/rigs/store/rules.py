@@ -1,7 +1,5 @@
 """What must hold after a run of the store. Each function yields a sentence for each violation."""
 
-from __future__ import annotations
-
 import operator
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence

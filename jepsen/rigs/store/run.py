@@ -1,7 +1,5 @@
 """One run: the store's clients under the nemesis, and then the verdict."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import subprocess

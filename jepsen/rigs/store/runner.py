@@ -1,7 +1,5 @@
 """What the runs of all embedding programs share: retrying clients, starting and stopping, and the report."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import shutil

@@ -1,7 +1,5 @@
 """The part of a program that the rig talks to: its arguments, its log, and one JSON request for each connection."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -3,8 +3,6 @@
 ``releases`` makes further releases by editing copies of this file.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import json

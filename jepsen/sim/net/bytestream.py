@@ -1,7 +1,5 @@
 """Feeds corrupted frames to the real decoder, which must reject them and never yield a message that was not sent."""
 
-from __future__ import annotations
-
 from collections import deque
 from random import Random
 

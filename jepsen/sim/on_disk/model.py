@@ -1,7 +1,5 @@
 """What a machine on disk has to equal: the same application in memory, which needs neither batches nor bookmarks."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from itertools import chain
 from typing import Any

@@ -3,8 +3,6 @@
 A repeated or missing change therefore stays visible, and the state at an earlier index is a prefix of the rows.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable
 

@@ -3,8 +3,6 @@
 Its file has one line for each batch or restore. Only ``sync`` syncs it, so a power loss can take all lines since then.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Requests from a client that does not follow the protocol."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 
@@ -47,7 +45,7 @@ def submission(random: Random) -> bytes:
         try:
             if not isinstance(decode(data), Command):
                 return data
-        except (UnknownEntry, UnicodeDecodeError):
+        except UnknownEntry, UnicodeDecodeError:
             return data
 
 

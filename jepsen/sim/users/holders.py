@@ -1,11 +1,9 @@
 """A simulated client process that holds scopes. It runs the real client's lease code over an unreliable connection."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -21,8 +19,6 @@ from ..node import CLUSTER_ID, SimNode
 from ..process import Process
 from ..streams import stream
 from ..world import World
-
-T = TypeVar("T")
 
 
 @dataclass(eq=False)
@@ -100,7 +96,7 @@ class HolderProcess:
         finally:
             asyncio._set_running_loop(previous)
 
-    def spawn(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+    def spawn[T](self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         return self.process.loop.create_task(work)
 
     def lead(self, scope: str, ttl_s: float = TTL_S, timeout_s: float | None = None) -> Campaign:

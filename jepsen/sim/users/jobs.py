@@ -1,7 +1,5 @@
 """Client requests and their answers, as recorded in a history."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ A restarted node replays the log from its snapshot, to rebuild the ids and its o
 has most of those entries already, so their results come from the bookmarks instead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

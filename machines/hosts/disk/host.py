@@ -4,8 +4,6 @@ The machine's thread does one job at a time, in order. So a capture sees exactly
 and the install of a snapshot follows the batch that it makes obsolete.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import partial
 from itertools import chain

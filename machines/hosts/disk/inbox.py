@@ -1,7 +1,5 @@
 """An inbox lets a machine on disk receive a copy without storing it twice. ``intake`` orders the steps."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from ....storage.directory.disk_space import StateSpace

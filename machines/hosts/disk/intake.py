@@ -8,8 +8,6 @@ gets a snapshot that is not whole. The order makes this safe in a crash:
 3. The copy replaces the machine's files. A start repeats this, if it finds them behind the snapshot.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any

@@ -4,8 +4,6 @@ A query ends with its caller. Only a group that outlasts ``GROUP_S`` is watched 
 then the loop has taken the unbegun queries away, and so an interrupt can only hit the group's last query.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import threading

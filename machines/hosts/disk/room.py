@@ -5,20 +5,15 @@ log is kept for the follower too. Together they may use a share of the free room
 used up. They get larger then, and write fewer pages for each command. If that does not suffice, the snapshot is closed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import TypeVar
 
 from ....base.errors import SnapshotFailed
 from ....base.units import SECOND
 from ..interface import Site
 from .inbox import Inbox
 from .sharing import StateCopy
-
-T = TypeVar("T")
 
 SHARE = 1 / 3
 """The part of the free room that may be used. Emptying the WAL can take as much again, as the database grows first."""
@@ -76,7 +71,7 @@ class Room:
         self._free_at_start = [self._free_at_start[0] - size, *self._free_at_start[1:]]
         self.log_bytes = int(SHARE * self._free_at_start[0])
 
-    def paced(self, work: Callable[[], T], done: Callable[[T], None]) -> tuple[Callable[[], T], Callable[[T], None]]:
+    def paced[T](self, work: Callable[[], T], done: Callable[[T], None]) -> tuple[Callable[[], T], Callable[[T], None]]:
         """On the loop, wrap a batch and its completion. The pause passes on the loop, and leaves the thread free."""
         if not self._copies:
             return work, done

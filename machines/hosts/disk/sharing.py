@@ -1,7 +1,5 @@
 """Lets other threads read a machine on disk, until its own thread needs the machine alone."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager

@@ -1,13 +1,11 @@
 """The work on the thread of a machine on disk: opening, applying batches, syncing and installing snapshots."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from functools import partial
 from itertools import islice
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from ....api.proposals.codec import Codec
 from ....api.proposals.envelope import APPLIED, Status
@@ -41,8 +39,6 @@ from .sharing import SharedUse, StateCopy
 
 _LOG = get_logger("fencepost.embedding")
 
-C = TypeVar("C")
-R = TypeVar("R")
 
 _PARTIAL_DIGEST_VERSION = 0x81
 """The version of a digest that leaves out the application's state, because the machine's files are ahead of it.
@@ -55,7 +51,7 @@ class Closing(Exception):
     """Ends the thread's work early, because the node closes."""
 
 
-class DiskApplier(ProposalApplier[C, R]):
+class DiskApplier[C, R](ProposalApplier[C, R]):
     def __init__(
         self, machine: DiskStateMachine[C, R], commands: Codec[C], results: Codec[R], policy: Policy = USUAL
     ) -> None:
@@ -65,7 +61,7 @@ class DiskApplier(ProposalApplier[C, R]):
             self.name = str(machine)
 
 
-class DiskState(Generic[C, R]):
+class DiskState[C, R]:
     """A machine on disk together with its ids. Only the machine's thread changes it."""
 
     _home: Home

@@ -1,7 +1,5 @@
 """Keeps small what a machine on disk leaves beside its state, because a start has to read all of it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from ....raft.core.events import TakeSnapshot

@@ -3,8 +3,6 @@
 Neither changes a row, so a node need not do it at a certain index, or at all.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """Reads the state of a machine in memory outside of the node's snapshots, without keeping a large one in memory."""
 
-from __future__ import annotations
-
 import hashlib
 import inspect
 import os

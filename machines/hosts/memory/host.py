@@ -1,7 +1,5 @@
 """The host of a machine in memory (``MachineHost``)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Any

@@ -4,8 +4,6 @@ A ``sqlite3`` connection works only on the thread that has opened it. So on anot
 the machine's connection, nor open the one that is to replace it.
 """
 
-from __future__ import annotations
-
 import gc
 import sqlite3
 from collections import deque

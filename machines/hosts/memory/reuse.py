@@ -1,7 +1,5 @@
 """Checks of a user's state machine before a node replays the log into it."""
 
-from __future__ import annotations
-
 import atexit
 import inspect
 import weakref

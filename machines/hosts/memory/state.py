@@ -1,13 +1,11 @@
 """An application's state machine in memory together with its ids, and the snapshots of both."""
 
-from __future__ import annotations
-
 import inspect
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from itertools import chain
-from typing import Any, TypeVar
+from typing import Any
 
 from ....api.proposals.codec import Codec
 from ....api.proposals.envelope import Delivery, Envelope
@@ -22,11 +20,8 @@ from ...applying.snapshot_head import Head, read_head, write_head
 from ...protocols import AnyMachine
 from .preparing import prepare_state
 
-C = TypeVar("C")
-R = TypeVar("R")
 
-
-class EmbeddedMachine(ProposalApplier[C, R]):
+class EmbeddedMachine[C, R](ProposalApplier[C, R]):
     """Applies proposals on the node's loop, and puts the whole state into each snapshot."""
 
     snapshot_bytes = 0

@@ -1,7 +1,5 @@
 """Warns of column defaults that each node computes by itself."""
 
-from __future__ import annotations
-
 import inspect
 from typing import Any
 

@@ -1,7 +1,5 @@
 """SQLAlchemy's dialect for SQLite, without what a ``SqliteMachine`` refuses, and with an order for what has none."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -1,7 +1,5 @@
 """What SQLAlchemy takes for a connection of ``sqlite3``. Its transactions are savepoints within one command."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Collection, Iterator
 from itertools import islice

@@ -8,9 +8,10 @@ import sqlite3
 from collections.abc import Callable
 from functools import update_wrapper
 from importlib.util import find_spec
-from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Concatenate
 
 from ....base.errors import ConfigurationError
+from ....base.signatures import signature_of
 from ...machine_codecs import _function_of
 from ...protocols import ApplyContext
 
@@ -19,11 +20,10 @@ if TYPE_CHECKING:
     from sqlalchemy import MetaData
     from sqlalchemy.orm import Session
 
-P = ParamSpec("P")
-R = TypeVar("R")
 
-
-def with_session(function: Callable[Concatenate[Session, P], R]) -> Callable[Concatenate[sqlite3.Connection, P], R]:
+def with_session[**P, R](
+    function: Callable[Concatenate[Session, P], R],
+) -> Callable[Concatenate[sqlite3.Connection, P], R]:
     """Give an ``apply``, a migration or a query of a :class:`SqliteMachine` a SQLAlchemy session in place of ``db``.
 
     The session is new for each call, and is flushed when the function returns. ``commit``, ``rollback`` and
@@ -43,7 +43,7 @@ def with_session(function: Callable[Concatenate[Session, P], R]) -> Callable[Con
 
     # Copy the annotations for the codecs, and name the function and the library for the hash of the build.
     update_wrapper(call, _function_of(function))
-    vars(call).update(__signature__=inspect.signature(function), _library=sessions.LIBRARY)
+    vars(call).update(__signature__=signature_of(function), _library=sessions.LIBRARY)
     return call
 
 

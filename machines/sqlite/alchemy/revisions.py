@@ -1,7 +1,5 @@
 """Runs Alembic's revisions on a migration's connection, without ``env.py``, which would open its own file."""
 
-from __future__ import annotations
-
 import os
 import re
 import threading

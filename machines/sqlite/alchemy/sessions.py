@@ -1,11 +1,9 @@
 """The session of one command or query. Only the engine outlives it, and that holds nothing but compiled SQL."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextvars import ContextVar
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import sqlalchemy
 from sqlalchemy import event
@@ -21,8 +19,6 @@ from ..statements import refused
 from ..writer import REJECTING, Writer
 from .dialect import URL
 from .driver import Driver
-
-R = TypeVar("R")
 
 require_parts(
     "sqlalchemy.orm.unitofwork",
@@ -45,7 +41,7 @@ def _connect() -> Any:
 _ENGINE = sqlalchemy.create_engine(URL, creator=_connect, poolclass=NullPool, pool_reset_on_return=None)
 
 
-def run(db: object, function: Callable[[Session], R]) -> R:
+def run[R](db: object, function: Callable[[Session], R]) -> R:
     if isinstance(db, Session):
         return function(db)
     if not isinstance(db, Connection):
@@ -59,7 +55,7 @@ def run(db: object, function: Callable[[Session], R]) -> R:
         raise
 
 
-def _run(db: Connection, function: Callable[[Session], R]) -> R:
+def _run[R](db: Connection, function: Callable[[Session], R]) -> R:
     _OFFERED.set(driver := Driver(db))
     with _ENGINE.connect() as connection:
         driver.is_connected = True

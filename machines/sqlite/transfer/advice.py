@@ -1,7 +1,5 @@
 """Says which pragmas change what a schema does. A file does not record those that its program has set."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from ..pragmas import DEFAULTS, LIKE, as_argument

@@ -1,14 +1,11 @@
 """The database inside a backup: checking it, and making a plain file of it."""
 
-from __future__ import annotations
-
 import os
 import sqlite3
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, closing
 from itertools import chain, islice
 from pathlib import Path
-from typing import TypeVar
 
 from ....api.proposals.envelope import SNAPSHOT_MAGIC
 from ....base.errors import NotFound, SnapshotExists, StorageError
@@ -29,14 +26,12 @@ from .original import SIDE_FILES, header_of, is_locked
 from .plain import PlainDatabase
 from .room import usual_folders, work_folder, working
 
-T = TypeVar("T")
-
 IN_MEMORY_BYTES_MAX = 32 << 20
 """A backup up to this size is checked in memory. A larger one needs room for a copy of its database."""
 _PAGE_BYTES = 4096
 
 
-def _read_database(disk: Disk, file: BackupFile, use: Callable[[bytes, Iterator[bytes], str], T]) -> T | None:
+def _read_database[T](disk: Disk, file: BackupFile, use: Callable[[bytes, Iterator[bytes], str], T]) -> T | None:
     """Call ``use`` with the database's header, its chunks and the cluster's SQLite. None without a SqliteMachine."""
     cluster = ClusterMachine()
 

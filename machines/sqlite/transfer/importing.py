@@ -1,7 +1,5 @@
 """Turns an existing database into the first snapshot of a new cluster."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Iterator
 from contextlib import closing

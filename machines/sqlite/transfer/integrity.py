@@ -1,7 +1,5 @@
 """Runs SQLite's ``integrity_check``, and tells damage from what the application or another SQLite can cause."""
 
-from __future__ import annotations
-
 import re
 import sqlite3
 from contextlib import closing

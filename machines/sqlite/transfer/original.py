@@ -4,8 +4,6 @@ Even a read-only connection creates or writes ``-shm``, and only a writing one c
 the file as immutable, or recovers a copy. That is right only if nobody writes meanwhile, which is checked.
 """
 
-from __future__ import annotations
-
 import fcntl
 import hashlib
 import os

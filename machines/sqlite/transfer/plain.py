@@ -1,22 +1,17 @@
 """A connection to a database outside any node, whose program may not be at hand."""
 
-from __future__ import annotations
-
 import re
 import sqlite3
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 from ....base.errors import ConfigurationError
 from ..failures import is_local
 from ..preparing import OnConnect, prepare
 from ..tables import quoted
 from ..temporary import TEMPORARY
-
-T = TypeVar("T")
 
 GIVE_HOOK = "name the program's on_connect, as in:  --on-connect shop.database:on_connect"
 _MISSING = re.compile(r"(?:no such|unknown) (function|collation)(?: sequence)?: (.+?)(?:\(\))?$")
@@ -33,7 +28,7 @@ class StandIns:
         self.called: set[str] = set()
         """The stand-ins that were called. Any result that SQLite has computed with them is meaningless."""
 
-    def retrying(self, work: Callable[[], T]) -> T:
+    def retrying[T](self, work: Callable[[], T]) -> T:
         while True:
             try:
                 return work()

@@ -1,7 +1,5 @@
 """Finds room for a working copy of a database, without depending on a directory for temporary files."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sqlite3

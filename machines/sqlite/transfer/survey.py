@@ -3,8 +3,6 @@
 There are no rules here. The schema is tried, piece by piece, on an empty database with the writer that a node has.
 """
 
-from __future__ import annotations
-
 import re
 import sqlite3
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A batch of attempts, and validation of what resources return."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """When ``execute`` raises an unexpected error: is the resource down, or does it know the attempt's outcome?"""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Where effects run. By default on their own loop, so that a blocking handler cannot cost the node its leadership."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import time

@@ -1,7 +1,5 @@
 """How long a resource may take to answer."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -16,8 +16,6 @@ never get all the calls, so that other commands neither queue behind them nor wa
 All of this only delays attempts, so none of it is replicated. Times are cluster time. No I/O.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Container, Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """The commands that a queue has set aside because their effect is unusable. No I/O."""
 
-from __future__ import annotations
-
 import heapq
 from collections import defaultdict
 from collections.abc import Container

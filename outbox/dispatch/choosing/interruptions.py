@@ -11,8 +11,6 @@ A command that goes on being interrupted is given up. Only its history is search
 attempts. So the failovers and restarts of a whole day do not add up against a command that fails for other reasons.
 """
 
-from __future__ import annotations
-
 from ...resource import WORKER_LOST, WORKER_SLOW
 from ...state.lifecycle import TOOK_OVER
 from ...state.record import CommandRecord

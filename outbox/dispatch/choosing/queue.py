@@ -12,8 +12,6 @@ offer them again. This is harmless because a command that was taken can be neith
 batch releases it. Items that have become outdated are not searched for, but skipped when they reach the front.
 """
 
-from __future__ import annotations
-
 import heapq
 import math
 from collections import OrderedDict, deque

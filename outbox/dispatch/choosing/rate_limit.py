@@ -1,7 +1,5 @@
 """The rate limit of a resource, as a token bucket. It only delays attempts, so it is not replicated. No I/O."""
 
-from __future__ import annotations
-
 from ....base.units import SECOND
 from ..policy import DispatchPolicy
 

@@ -5,8 +5,6 @@ restart or a reload, after which a new queue tries every command again. Workers 
 command for each effect and field, the *scout*, is retried as usual. Each command that gets through releases some more.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Sequence
 

@@ -4,8 +4,6 @@ A restart may find millions of entries to replay. They are applied in pieces, so
 heartbeats. Anything that waits for an index must therefore wait until it is applied, not just committed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from ...core.entry import Entry, Snapshot

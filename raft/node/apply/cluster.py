@@ -1,7 +1,5 @@
 """The cluster's own state machine: its feature level, instance ids, tokens, revocations and pauses, all as JSON."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable
 

@@ -4,8 +4,6 @@ The leader decides what a record says (``sources/agreement``), and the cluster's
 The field names are part of the format.
 """
 
-from __future__ import annotations
-
 import re
 from enum import StrEnum
 

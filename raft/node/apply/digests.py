@@ -5,8 +5,6 @@ machines. A difference means a fault in hardware or software. The digest that a 
 correct. If no majority agrees, no node is stopped.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from enum import Enum
 from typing import Any, NamedTuple

@@ -3,8 +3,6 @@
 Such a node gives up leadership first, so that it cannot act on its wrong state. :mod:`.digests` does the comparing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any

@@ -1,7 +1,5 @@
 """Bounds the age of a node's state while it has committed entries to apply."""
 
-from __future__ import annotations
-
 from collections import deque
 
 KEPT_MAX = 256

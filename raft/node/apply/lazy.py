@@ -4,8 +4,6 @@ A batch has a fixed cost, such as the commit of a machine on disk. Where nodes s
 the nodes on which the callers wait.
 """
 
-from __future__ import annotations
-
 LAZY_NS = 50_000_000
 """The longest time for which committed entries are collected."""
 BUSY_ENTRIES = 8

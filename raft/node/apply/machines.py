@@ -1,7 +1,5 @@
 """Applying committed entries to the state machines, strictly in order, each exactly once."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
 from itertools import chain, groupby

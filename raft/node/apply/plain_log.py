@@ -1,7 +1,5 @@
 """The default state machine for plain proposals. An embedding application supplies its own."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable
 

@@ -3,8 +3,6 @@
 docs/contributing/machines.md gives the order of the indexes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from enum import Enum
 from typing import NamedTuple, Protocol, runtime_checkable

@@ -4,8 +4,6 @@ The leader decides what a record says (``machines/verdicts``), and the cluster's
 The field names are part of the format.
 """
 
-from __future__ import annotations
-
 from msgspec import Struct
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """Membership changes that wait for their entry to be applied."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Protocol
 

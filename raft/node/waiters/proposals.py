@@ -4,8 +4,6 @@ A batch has consecutive indexes in one term. Each entry is reported once: ``appl
 committed at its index, or it is void) or ``unknown`` (this node can no longer tell).
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator, MutableSequence, Sequence
 from dataclasses import dataclass, replace

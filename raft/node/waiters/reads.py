@@ -1,7 +1,5 @@
 """Linearizable reads that wait for a quorum's confirmation, and then for their index to be applied."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Requests that wait for a leadership transfer."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from ...core.events import Refused, RoleChange, TransferEnded

@@ -1,7 +1,5 @@
 """Looks up a server's IP addresses, also if the DNS takes longer than a connection may."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import time

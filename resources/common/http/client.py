@@ -1,7 +1,5 @@
 """The HTTP client of the kinds ``http`` and ``s3`` and of the proxy."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from datetime import UTC
@@ -36,7 +34,7 @@ def retry_after_ns(headers: Mapping[str, str], now_ns: int) -> int:
     try:
         until = parsedate_to_datetime(value)
         until_ns = int(until.replace(tzinfo=until.tzinfo or UTC).timestamp() * 1e9)
-    except (ValueError, TypeError, OverflowError):
+    except ValueError, TypeError, OverflowError:
         return 0
     return max(0, min(until_ns - now_ns, PAUSE_NS_MAX))
 

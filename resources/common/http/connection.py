@@ -8,14 +8,11 @@ A connection is reused only if its last response was read to the end and nothing
 would be taken for the response to the next request, and one command would get another's result.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import select
 import ssl
 import time
-from contextlib import suppress
 from typing import cast
 
 import httptools
@@ -88,8 +85,7 @@ class Connection(asyncio.Protocol):
     def abort(self) -> None:
         """Close the connection, and discard any part of a request that is still buffered."""
         self.reusable = False
-        with suppress(AttributeError):  # Python 3.11.2 raises it if a TLS transport was closed twice.
-            self.transport.abort()
+        self.transport.abort()
 
     # -- asyncio's callbacks ---------------------------------------------------------------------------
 

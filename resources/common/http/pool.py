@@ -1,7 +1,5 @@
 """A pool of connections to one HTTP server. Taking or returning a connection takes constant time."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import ssl
@@ -197,13 +195,9 @@ class Pool:
             raise NotSent(f"it refuses the tunnel with HTTP {reply.status}")
         if not connection.reusable or self._context is None:
             raise NotSent("it closed the tunnel")
-        try:
-            transport = await asyncio.get_running_loop().start_tls(
-                connection.transport, connection, self._context, server_hostname=server.host.rstrip(".")
-            )
-        except TypeError as error:
-            # If the proxy uses TLS too, Python 3.11.7 and older raise this while they handle a failed handshake.
-            raise error.__context__ or error from None
+        transport = await asyncio.get_running_loop().start_tls(
+            connection.transport, connection, self._context, server_hostname=server.host.rstrip(".")
+        )
         if transport is None:
             raise NotSent("the server closed the connection after the TLS handshake")
         connection.transport = transport

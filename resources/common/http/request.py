@@ -4,8 +4,6 @@ An API may compare a retry with the first attempt, which an older release may ha
 the set and order of the headers must therefore stay as they are.
 """
 
-from __future__ import annotations
-
 import base64
 import re
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """Keeps the secrets of an HTTP resource out of messages. The path of a webhook is often its password."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from urllib.parse import unquote, urlsplit

@@ -1,7 +1,5 @@
 """Reads a ledger and reports violations, independently of the code that wrote it."""
 
-from __future__ import annotations
-
 import json
 import sqlite3
 from collections import defaultdict

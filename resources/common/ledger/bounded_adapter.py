@@ -1,10 +1,7 @@
 """The adapter for targets that replace a whole :class:`BoundedLedger` with each batch."""
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from collections.abc import Callable, Sequence
-from typing import TypeVar
 
 from ....base.errors import FenceError, WrongCluster
 from ....base.token import FencingToken
@@ -13,15 +10,14 @@ from ..adapter import LedgerAdapter, fence_of
 from .bounded_ledger import Apply, BoundedLedger
 from .records import check_kept, log_refusal
 
-T = TypeVar("T")
-Change = Callable[[BoundedLedger, Apply], T]
+type Change[T] = Callable[[BoundedLedger, Apply], T]
 
 
 class BoundedAdapter(LedgerAdapter):
     dedupes_by_position = True
 
     @abstractmethod
-    async def _change(self, token: FencingToken, holder: str, change: Change[T]) -> T:
+    async def _change[T](self, token: FencingToken, holder: str, change: Change[T]) -> T:
         """Call ``change``, perhaps repeatedly. If it changed the ledger, commit the ledger and the effects together."""
 
     @abstractmethod
@@ -44,7 +40,7 @@ class BoundedAdapter(LedgerAdapter):
 
         return await self._fenced(token, holder, attempts, change)
 
-    async def _fenced(self, token: FencingToken, holder: str, attempts: Sequence[Attempt], change: Change[T]) -> T:
+    async def _fenced[T](self, token: FencingToken, holder: str, attempts: Sequence[Attempt], change: Change[T]) -> T:
         try:
             return await self._change(token, holder, change)
         except FenceError as error:

@@ -5,8 +5,6 @@ position whose record was dropped. A command at or below it may already have bee
 never treated as new.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """Remembers what this process has written to a ledger, in order to notice a restore from an older copy."""
 
-from __future__ import annotations
-
 from ....base.errors import Outcome, ResourceUnavailable
 from ....base.logs import get_logger
 from ....base.token import FencingToken

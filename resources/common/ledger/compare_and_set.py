@@ -4,16 +4,12 @@ A conflict does not prove that the leader is stale, so the document is read agai
 leader is deposed), this same batch (an earlier write succeeded), or some other change (try again).
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, Protocol
 
 from ....base.backoff import backoff
 from ....base.errors import Outcome, ResourceUnavailable
-
-T = TypeVar("T")
 
 TRIES_MAX = 10
 
@@ -54,7 +50,7 @@ class CompareAndSet:
         self._pause = pause or _pause
         self._last: Versioned | None = None
 
-    async def change(self, decide: Callable[[bytes | None], tuple[bytes | None, T]], what: str) -> T:
+    async def change[T](self, decide: Callable[[bytes | None], tuple[bytes | None, T]], what: str) -> T:
         """Replace the document with what ``decide`` makes of it, and return the result of ``decide``.
 
         ``decide`` takes the current document and returns the new one (None to write nothing) and a result. It may be
@@ -105,7 +101,7 @@ class CompareAndSet:
         )
 
 
-async def _after(lost: str, request: Awaitable[T]) -> T:
+async def _after[T](lost: str, request: Awaitable[T]) -> T:
     """Await ``request``. If the answer to an earlier write was ``lost``, report a failure as an unknown outcome."""
     try:
         return await request

@@ -1,7 +1,5 @@
 """Deduplication and lane order for one batch, shared by all ledgers except Redis, which uses Lua. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import groupby
 from operator import attrgetter

@@ -3,8 +3,6 @@
 Rows are scanned in order of acceptance, which is nearly log order, so the expired ones come first.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

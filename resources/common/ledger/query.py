@@ -4,8 +4,6 @@ A missing record proves that the command was not applied only after this process
 attempt of a deposed leader could still arrive.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from ....base.token import FIRST_INCARNATION, FencingToken

@@ -3,8 +3,6 @@
 A resource must call :func:`check_fence` *inside* the atomic step that also deduplicates and applies.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from ....base.errors import DuplicateGeneration, Outcome, ResourceUnavailable, StaleLeader, WrongCluster

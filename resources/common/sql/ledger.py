@@ -1,7 +1,5 @@
 """The transaction rules that the SQLite and PostgreSQL ledgers share. No I/O."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 from collections.abc import Callable, Iterator, Sequence

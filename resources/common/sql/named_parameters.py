@@ -1,7 +1,5 @@
 """Named parameters in SQL for a server that numbers them: ``:account`` becomes ``$1``."""
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 

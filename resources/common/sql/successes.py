@@ -4,8 +4,6 @@ The statement ``FIND_MISSING`` of each dialect reads the fence and the records f
 each success that has no finished record. If there is no such success, it gives one row with only the fence.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """How SQLite and PostgreSQL statements take parameters from a command and turn rows into its result."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import math

@@ -1,7 +1,5 @@
 """How a template escapes a value for the place where it goes. The choice is made once, when the template is parsed."""
 
-from __future__ import annotations
-
 import html
 import re
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Templates with payload fields in braces, ``"accounts/{account}"``: parsed once, filled from each payload."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from contextlib import suppress

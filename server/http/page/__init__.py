@@ -1,7 +1,5 @@
 """The status page: static files that read the HTTP API from the browser."""
 
-from __future__ import annotations
-
 from functools import cache
 from importlib.resources import files
 

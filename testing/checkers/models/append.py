@@ -1,7 +1,5 @@
 """A string or a list that grows at its end: append, read, and write (replace the whole)."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Sequence
 from enum import Enum
 

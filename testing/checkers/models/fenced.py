@@ -1,7 +1,5 @@
 """A fenced resource: ``apply(token, idem)`` answers accepted, duplicate or stale."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Hashable, Sequence
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The sequential specification that a history is checked against."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Sequence
 from enum import Enum
 from typing import Protocol

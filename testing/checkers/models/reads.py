@@ -1,7 +1,5 @@
 """What the reads of a string or a list reveal about the order of its appends."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import Counter
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """A register: read, write, and compare and set."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Sequence
 from enum import Enum
 

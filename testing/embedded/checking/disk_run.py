@@ -1,7 +1,5 @@
 """Calls a machine on disk as a node does: on a thread of its own, with views and chunks read on others."""
 
-from __future__ import annotations
-
 import shutil
 import sqlite3
 import tempfile
@@ -12,7 +10,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from queue import SimpleQueue
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from ....api.proposals.envelope import decode_recorded
 from ....base.errors import ConfigurationError
@@ -25,8 +23,6 @@ from ..factories import make_machine
 from .flat import Flat, flatten
 from .kills import Image, images_during, write_image
 from .script import Script, StateMachineFaulty, digest_of
-
-T = TypeVar("T")
 
 CALL_TIMEOUT_S = 30.0
 """After this time a call counts as blocked, for example by a lock that an open view holds."""
@@ -49,7 +45,7 @@ class _Thread:
             except BaseException as error:
                 answer.set_exception(error)
 
-    def call(self, what: str, work: Callable[[], T]) -> T:
+    def call[T](self, what: str, work: Callable[[], T]) -> T:
         answer: Future[T] = Future()
         self._jobs.put((work, answer))
         if self._is_blocked or not wait([answer], CALL_TIMEOUT_S).done:
@@ -57,7 +53,7 @@ class _Thread:
             raise StateMachineFaulty(f"{what} has not returned after {CALL_TIMEOUT_S:g} s")
         try:
             return answer.result()
-        except (StateMachineFaulty, ConfigurationError):
+        except StateMachineFaulty, ConfigurationError:
             raise
         except Exception as error:
             raise StateMachineFaulty(f"{what} raised {error!r}") from error

@@ -1,7 +1,5 @@
 """A comparable copy of an object's data, for the check of state machines."""
 
-from __future__ import annotations
-
 import sys
 from collections import deque
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """Runs a machine in memory through the adapter that a node uses, and checks that its snapshots restore its state."""
 
-from __future__ import annotations
-
 import tempfile
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Copies a machine's files between the lines of its code, which gives what a kill at that line would leave."""
 
-from __future__ import annotations
-
 import errno
 import os
 import sys

@@ -1,7 +1,5 @@
 """Checks that a machine on disk keeps the promises of :class:`DiskStateMachine`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace

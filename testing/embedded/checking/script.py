@@ -1,7 +1,5 @@
 """The log that a check applies, and the comparison of what its runs have seen."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable
 from dataclasses import dataclass

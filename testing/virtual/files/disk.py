@@ -3,8 +3,6 @@
 The simulation, the crash explorer and the storage tests all use it; :mod:`.inodes` has its durability rules.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from collections import Counter

@@ -4,8 +4,6 @@ Each thread runs one job at a time. A job's disk operations all happen at the en
 process ends before then, the job may be interrupted at any one of those operations.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable

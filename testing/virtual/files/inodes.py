@@ -4,8 +4,6 @@ A file's bytes and a directory's entries exist twice: in the page cache and on t
 are listed separately. File contents are immutable, so a copy of a tree can share them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from functools import cache, reduce
 from itertools import pairwise

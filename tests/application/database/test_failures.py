@@ -4,7 +4,6 @@ import asyncio
 import os
 import signal
 import sqlite3
-import sys
 import threading
 from contextlib import closing, contextmanager, nullcontext, suppress
 
@@ -29,7 +28,6 @@ from ...waiting import eventually_async
 from .support import NEW, OLD, attempt, execute, outcome_of, pay, using
 
 on_postgres = using("postgres:session+asyncpg")
-with_autocommit = pytest.mark.skipif(sys.version_info < (3, 12), reason="sqlite3 has autocommit since Python 3.12")
 
 
 class Gate:
@@ -401,7 +399,6 @@ async def test_django_commits_although_its_autocommit_is_off(bank):
     assert (bank.payments(), [each.operation_id for each in bank.ledger().operations]) == (["a"], ["a"])
 
 
-@with_autocommit
 @using("sqlite:session", "sqlite:session+aiosqlite")
 async def test_an_engine_whose_sqlite3_is_in_autocommit_is_refused(bank):
     await bank.connected(bank.driver, connect_args={"autocommit": True})
@@ -415,7 +412,6 @@ async def test_a_lender_may_serve_both_blocking_and_async_code(bank):
     assert (await outcome_of(await bank.resource(), attempt("a"))).status is AttemptStatus.SUCCEEDED
 
 
-@with_autocommit
 @pytest.mark.parametrize("autocommit", [False, True])
 async def test_a_lent_sqlite3_connection_keeps_its_kind_of_transactions(bank, autocommit):
     kept = bank.stack.enter_context(closing(sqlite3.connect(bank.path, autocommit=autocommit, check_same_thread=False)))

@@ -1,7 +1,5 @@
 """Workers as processes of their own."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A worker on the test's own loop, and a leader's resource that calls it over a real connection."""
 
-from __future__ import annotations
-
 import io
 import json
 import time

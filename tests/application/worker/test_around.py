@@ -1,7 +1,5 @@
 """The hook around each call, in a node's process and in a worker."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress

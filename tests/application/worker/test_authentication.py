@@ -1,7 +1,5 @@
 """Which calls a worker accepts."""
 
-from __future__ import annotations
-
 import io
 import json
 import time

@@ -1,7 +1,5 @@
 """Workers inside Django and Flask under real servers, and Django's connections after the database has dropped them."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """`fencepost worker` and a node, started as users start them."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,7 +1,5 @@
 """A `service` resource with a worker: handlers behave as in a node, and only a worker's own reply counts."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import threading

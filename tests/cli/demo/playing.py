@@ -1,7 +1,5 @@
 """Runs a demo scenario and collects its output."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import NamedTuple

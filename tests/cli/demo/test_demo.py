@@ -3,8 +3,6 @@
 The runs mostly wait for elections and pauses, so they are all started together, once.
 """
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from pathlib import Path

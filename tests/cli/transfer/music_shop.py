@@ -1,7 +1,5 @@
 """A program on the Chinook database. As a script it runs a node, and answers one JSON command a line."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

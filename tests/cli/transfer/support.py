@@ -1,7 +1,5 @@
 """Databases as people bring them, and the commands that take them in and out."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sqlite3

@@ -1,7 +1,5 @@
 """``snapshot inspect`` and ``machine export`` on the database inside a backup."""
 
-from __future__ import annotations
-
 import json
 import sqlite3
 import tarfile

@@ -1,7 +1,5 @@
 """A real database is imported, changed through the ORM while its nodes are killed, and exported."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

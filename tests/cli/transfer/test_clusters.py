@@ -1,7 +1,5 @@
 """A cluster that begins with an import, also in careless hands, and what an export gives back."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shlex

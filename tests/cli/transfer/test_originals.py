@@ -1,7 +1,5 @@
 """What ``machine import`` says about a file, and that it leaves the file alone."""
 
-from __future__ import annotations
-
 import pytest
 
 from fencepost.base.errors import DirectoryLocked

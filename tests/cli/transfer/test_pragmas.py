@@ -1,7 +1,5 @@
 """A database whose program has run with other pragmas than a machine has by default."""
 
-from __future__ import annotations
-
 import pytest
 
 from fencepost.base.errors import ConfigurationError

@@ -1,7 +1,5 @@
 """Databases that the import objects to, followed until a node serves them."""
 
-from __future__ import annotations
-
 import sqlite3
 import subprocess
 import sys

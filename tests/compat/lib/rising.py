@@ -3,8 +3,6 @@
 python rising.py NODES KEPT PROGRAM WORD...    NODES is how many it starts; KEPT is "snapshot" or "log"
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

@@ -1,7 +1,5 @@
 """Reads and writes surface.txt, which has one name a line: ``section > name > inner name = JSON``."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

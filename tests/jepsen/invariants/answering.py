@@ -1,7 +1,5 @@
 """Feeds the checkers a node's answers."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from fencepost.jepsen.invariants.outbox.answers import TrueAnswers

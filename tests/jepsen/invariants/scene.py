@@ -1,10 +1,8 @@
 """A small simulated cluster with all property checkers attached, and helpers that feed the checkers fake events."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 
@@ -23,7 +21,6 @@ from fencepost.raft.core.invariants import Summary, summarize
 
 __all__ = ["MILLISECOND", "SECOND", "Scene", "scene"]
 
-P = TypeVar("P", bound=Property)
 
 RESOURCES = (
     ResourceSpec("ledger"),
@@ -48,7 +45,7 @@ class Scene:
         self.followers = [node for name, node in self.ledger.nodes.items() if name != leader]
         self.follower = self.followers[0]
 
-    def of(self, kind: type[P]) -> P:
+    def of[P: Property](self, kind: type[P]) -> P:
         """The attached instance of this property."""
         return next(each for each in self.properties.all if type(each) is kind)
 

@@ -1,7 +1,5 @@
 """The checker detects answers to clients that contradict what the resource did, and accepts true answers."""
 
-from __future__ import annotations
-
 import pytest
 
 from fencepost.jepsen.invariants.outbox.answers import TrueAnswers

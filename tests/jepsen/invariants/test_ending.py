@@ -1,7 +1,5 @@
 """The checks at the end of a simulated run pass on a healthy cluster, and find leaks and inconsistencies."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """After a restore, a follow-up may be called succeeded without a call only if its predecessor took effect."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 from copy import copy
 

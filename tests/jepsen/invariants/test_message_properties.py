@@ -1,7 +1,5 @@
 """The properties of messages, leader authority and leases each detect a violation."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

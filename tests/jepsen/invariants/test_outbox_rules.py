@@ -1,7 +1,5 @@
 """The state machine follows the outbox rules."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any

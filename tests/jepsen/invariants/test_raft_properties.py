@@ -1,7 +1,5 @@
 """Each consensus property detects a made-up violation. Every simulated run shows that they accept correct behaviour."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

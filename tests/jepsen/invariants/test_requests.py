@@ -1,7 +1,5 @@
 """The checker finds effects out of the order of submission, lost submissions, and attempts after a cancellation."""
 
-from __future__ import annotations
-
 from random import Random
 
 from fencepost.jepsen.invariants.outbox.requests import CancelHolds, SubmissionOrder, TimelyCancelWins

@@ -1,7 +1,5 @@
 """The fencing properties F1 to F9 each detect a violation in a resource's record of calls."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any

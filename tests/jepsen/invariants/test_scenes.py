@@ -1,7 +1,5 @@
 """Scenes in which no property is violated."""
 
-from __future__ import annotations
-
 import pytest
 
 from fencepost.jepsen.invariants import all_properties, final_scan

@@ -1,7 +1,5 @@
 """The properties of membership, snapshots, state, reads and acknowledgements each detect a violation."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The property checker skips its full check only for core steps that change no state and send routine messages."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """A simulation campaign (``proof``) fails, and says why, unless its runs covered every fault and initial state."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from fencepost.base.units import SECOND

@@ -1,7 +1,5 @@
 """Bit rot is injected only where recovery can tell it from a torn write."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from fencepost.jepsen.proof.damage import rot_somewhere

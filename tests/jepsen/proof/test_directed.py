@@ -1,7 +1,5 @@
 """If the random seeds miss a fault or an initial state, extra seeds are run to cover what is missing."""
 
-from __future__ import annotations
-
 import pytest
 
 from fencepost.jepsen.rigs.proof.runner import Prover

@@ -1,7 +1,5 @@
 """Runs in which the state machine enqueues commands and gets their endings."""
 
-from __future__ import annotations
-
 import pytest
 
 from fencepost.jepsen.proof.mutants import MUTANTS

@@ -1,7 +1,5 @@
 """Three limits that jepsen/README.md explains are excused, and the situations next to them are still reported."""
 
-from __future__ import annotations
-
 import pytest
 
 from fencepost.base.units import SECOND

@@ -1,7 +1,5 @@
 """When a disk may be damaged, and when the simulated operator puts back a directory that was rolled back."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

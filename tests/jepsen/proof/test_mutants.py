@@ -1,7 +1,5 @@
 """Every mutant can be planted, and trials detect mutants correctly."""
 
-from __future__ import annotations
-
 import pytest
 
 from fencepost.jepsen.proof.mutants import MUTANTS, Mutant

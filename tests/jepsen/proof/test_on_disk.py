@@ -1,7 +1,5 @@
 """A short run with a state machine on disk."""
 
-from __future__ import annotations
-
 import pytest
 
 from fencepost.jepsen.proof.plan import Plan

@@ -1,7 +1,5 @@
 """Plans depend only on the seed, work for any number of nodes, and together cover every kind of fault."""
 
-from __future__ import annotations
-
 import pytest
 
 from fencepost.jepsen.proof.faults import KINDS

@@ -1,7 +1,5 @@
 """Whole simulated runs: seeds, initial states, single faults, determinism and shrinking."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The shrinker, tested with fake runs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

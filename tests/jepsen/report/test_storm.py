@@ -1,7 +1,5 @@
 """Failovers with many pending commands cause no retry storm, and the chart in the README shows that correctly."""
 
-from __future__ import annotations
-
 import re
 from xml.etree import ElementTree
 

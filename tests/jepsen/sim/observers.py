@@ -1,7 +1,5 @@
 """Observers and fixtures for the tests of the simulator."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any

@@ -1,7 +1,5 @@
 """A short scripted run under load, in which the cluster survives every kind of fault."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from fencepost.jepsen.sim.resource import ResourceSpec

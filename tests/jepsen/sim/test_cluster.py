@@ -1,7 +1,5 @@
 """A simulated cluster with clients and resources completes its work, and its nodes agree."""
 
-from __future__ import annotations
-
 import pytest
 
 from fencepost.jepsen.sim.resource import ResourceSpec

@@ -1,7 +1,5 @@
 """A cluster keeps serving while one node's disk is corrupt or full."""
 
-from __future__ import annotations
-
 import pytest
 
 from fencepost.base.errors import StorageCorrupt

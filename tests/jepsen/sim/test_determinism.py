@@ -1,7 +1,5 @@
 """A seed gives the same run in any process, whatever Python's hash seed is."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Simulated connections: hanging up, replying on incoming connections, and connections to dead processes."""
 
-from __future__ import annotations
-
 import pytest
 
 from fencepost.jepsen.sim.settings import NetworkSettings

@@ -1,7 +1,5 @@
 """A node whose state machine diverges is detected by its digest, and stops."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

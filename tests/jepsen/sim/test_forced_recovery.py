@@ -1,7 +1,5 @@
 """One node is recovered by force while the old cluster still has a leader. The fence rejects the old leader."""
 
-from __future__ import annotations
-
 from fencepost.base.token import FencingToken
 from fencepost.jepsen.sim.node import DATA_DIRECTORY
 from fencepost.jepsen.sim.settings import NetworkSettings

@@ -1,7 +1,5 @@
 """Nodes that get ``peers`` beside a cluster that has already run do not serve as a second cluster."""
 
-from __future__ import annotations
-
 from contextlib import contextmanager
 
 import pytest

@@ -1,7 +1,5 @@
 """Wiped nodes cannot found a second cluster, and cannot stop a healthy majority either."""
 
-from __future__ import annotations
-
 import pytest
 
 from fencepost.jepsen.proof.releasing import release

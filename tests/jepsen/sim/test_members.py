@@ -1,7 +1,5 @@
 """Membership changes, leadership transfers, snapshots and reads in a simulated cluster."""
 
-from __future__ import annotations
-
 import pytest
 
 from fencepost.jepsen.sim.members import End

@@ -1,7 +1,5 @@
 """The simulated network: how each link fault affects messages and connections."""
 
-from __future__ import annotations
-
 from collections import Counter
 from random import Random
 

@@ -1,7 +1,5 @@
 """Simulated processes: kills, power cuts, pauses and slow disks, and recovery from them."""
 
-from __future__ import annotations
-
 import errno
 from typing import Any
 

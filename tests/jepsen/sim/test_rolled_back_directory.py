@@ -1,7 +1,5 @@
 """The leader detects a follower whose directory was replaced by an older copy, and makes it stop."""
 
-from __future__ import annotations
-
 import pytest
 from structlog.testing import capture_logs
 

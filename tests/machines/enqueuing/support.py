@@ -1,7 +1,5 @@
 """A shop whose machine does as its commands say, in memory or on disk."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from contextlib import asynccontextmanager

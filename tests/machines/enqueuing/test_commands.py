@@ -1,7 +1,5 @@
 """What ``apply`` enqueues becomes ordinary commands, each once."""
 
-from __future__ import annotations
-
 import asyncio
 import pickle
 import shutil

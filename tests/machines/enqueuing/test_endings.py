@@ -1,7 +1,5 @@
 """An ending reaches the machine once."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import aclosing
 from datetime import date

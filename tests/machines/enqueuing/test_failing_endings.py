@@ -1,7 +1,5 @@
 """Endings on which ``apply`` raises must not keep other proposals waiting."""
 
-from __future__ import annotations
-
 import pytest
 
 from ..disk.support import simulated

@@ -1,7 +1,5 @@
 """Testing a machine that enqueues, without a cluster."""
 
-from __future__ import annotations
-
 import itertools
 
 import pytest

@@ -1,7 +1,5 @@
 """What a later release replays, or a command repeats, enqueues nothing new."""
 
-from __future__ import annotations
-
 import pytest
 
 from fencepost import ApplyContext, ProposalAbandoned

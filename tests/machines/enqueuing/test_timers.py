@@ -1,13 +1,10 @@
 """A timer reaches the machine once, is never in doubt, and its cancellation is no news."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil
 from contextlib import asynccontextmanager
 from datetime import timedelta
-from typing import Union
 
 import msgspec
 import pytest
@@ -238,9 +235,8 @@ async def test_a_timer_with_a_forgotten_id_is_a_dead_letter_by_default():
 
 
 async def test_a_timer_needs_a_machine_and_a_name():
-    for union in (Hold | Expire, Union[Hold, Expire]):  # noqa: UP007 - before Python 3.14, these differ
-        with pytest.raises(ConfigurationError, match="has no name"):
-            Outbox().timer(union)
+    with pytest.raises(ConfigurationError, match="has no name"):
+        Outbox().timer(Hold | Expire)
     with pytest.raises(ConfigurationError, match="has a timer, and this node has no state machine"):
         async with Cluster(1, outbox=Seats().outbox):
             pass

@@ -1,7 +1,5 @@
 """Two releases of a shop, of which the second has changed its logic without a new version."""
 
-from __future__ import annotations
-
 from fencepost import ApplyContext, ProposalRejected
 
 from ...embedded.upgrades import Fleet, Journal

@@ -1,7 +1,5 @@
 """A replay that gives other results than the first ones is a finding, and the node goes on."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The file of first results, and what counts as the same result."""
 
-from __future__ import annotations
-
 import json
 from functools import partial
 from pathlib import Path

@@ -1,7 +1,5 @@
 """With ``snapshot_at_stop``, a machine in memory takes a snapshot at a planned stop."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from itertools import repeat

@@ -1,7 +1,5 @@
 """A machine whose commands are SQL or functions, driven without a node."""
 
-from __future__ import annotations
-
 import math
 import sqlite3
 from contextlib import closing, contextmanager

@@ -1,7 +1,5 @@
 """Alembic's revisions as migrations."""
 
-from __future__ import annotations
-
 import sqlite3
 import subprocess
 import sys

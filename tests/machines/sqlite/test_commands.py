@@ -1,7 +1,5 @@
 """What a command or a query may do with its connection."""
 
-from __future__ import annotations
-
 import gc
 import sqlite3
 import sys

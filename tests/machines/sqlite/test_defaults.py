@@ -1,7 +1,5 @@
 """The shorter log of a node with a machine on disk."""
 
-from __future__ import annotations
-
 import pytest
 
 from fencepost.testing import Cluster, simulate

@@ -1,7 +1,5 @@
 """Deferred foreign keys hold at the end of each proposal, as they do at a COMMIT of plain SQLite."""
 
-from __future__ import annotations
-
 import random
 import sqlite3
 from contextlib import closing, suppress

@@ -1,7 +1,5 @@
 """Dropping a table that others refer to."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """An exception costs only its command or migration, also if it looks like an error of the disk."""
 
-from __future__ import annotations
-
 import sqlite3
 import sys
 from contextlib import suppress

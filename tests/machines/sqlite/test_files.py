@@ -1,7 +1,5 @@
 """Syncs, checkpoints, snapshots and restores, beside readers and crashes."""
 
-from __future__ import annotations
-
 import os
 import random
 import shutil

@@ -1,7 +1,5 @@
 """A copy for a ``SqliteMachine`` arrives beside its file, and never passes through the data directory."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import contextmanager, nullcontext
 

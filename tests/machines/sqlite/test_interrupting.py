@@ -1,7 +1,5 @@
 """A query ends with its caller."""
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 import threading

@@ -1,7 +1,5 @@
 """A migration runs alone, can have foreign keys off, and is then refused only for the violations that it adds."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Which files and which schemas a machine accepts."""
 
-from __future__ import annotations
-
 import shutil
 import sqlite3
 from contextlib import closing

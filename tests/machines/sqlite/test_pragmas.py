@@ -1,7 +1,5 @@
 """The pragmas that change results are the program's."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing, nullcontext, suppress
 

@@ -1,7 +1,5 @@
 """``on_connect``: functions, aggregates and collations of the application."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Queries on real threads."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 

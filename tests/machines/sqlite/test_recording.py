@@ -1,7 +1,5 @@
 """What a proposal writes on the leader is what its replay writes, or the proposal is refused."""
 
-from __future__ import annotations
-
 import array
 import enum
 import random

@@ -1,7 +1,5 @@
 """The hashes of all rows, a slice at a time."""
 
-from __future__ import annotations
-
 import sqlite3
 import tracemalloc
 

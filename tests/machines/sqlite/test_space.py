@@ -1,7 +1,5 @@
 """The file shrinks, in steps or by a rewrite, and no copy holds a deleted row."""
 
-from __future__ import annotations
-
 import random
 import re
 import shutil

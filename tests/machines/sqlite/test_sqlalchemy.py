@@ -1,7 +1,5 @@
 """SQLAlchemy in commands, migrations and queries."""
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 import subprocess

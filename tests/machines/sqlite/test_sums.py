@@ -1,7 +1,5 @@
 """The checksums of pages find any damage, and raise no false alarm."""
 
-from __future__ import annotations
-
 import random
 import sqlite3
 import sys

@@ -1,7 +1,5 @@
 """Where SQLite's temporary files go."""
 
-from __future__ import annotations
-
 import os
 import sqlite3
 import tempfile

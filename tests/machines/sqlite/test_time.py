@@ -1,7 +1,5 @@
 """``'now'`` is the entry's time, and is refused where SQLite refuses it."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing, suppress
 

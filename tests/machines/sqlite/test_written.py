@@ -1,7 +1,5 @@
 """The hash of the rows that a command writes."""
 
-from __future__ import annotations
-
 import sqlite3
 import tracemalloc
 from contextlib import suppress

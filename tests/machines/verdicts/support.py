@@ -1,7 +1,5 @@
 """A cluster of ``SqliteMachine`` whose commands are SQL, and whose nodes each have a release with its own mistakes."""
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 from collections import Counter

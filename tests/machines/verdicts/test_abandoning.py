@@ -1,7 +1,5 @@
 """A command or migration that raises costs only itself."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import aclosing
 

@@ -1,7 +1,5 @@
 """A node with a damaged file serves nothing, gives its state to nobody, and fetches a copy."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import shutil

@@ -1,7 +1,5 @@
 """The leader's rule, case by case."""
 
-from __future__ import annotations
-
 import pytest
 
 from fencepost.api.proposals.envelope import NOT_REPLAYED

@@ -1,7 +1,5 @@
 """A replica that differs is found, tells nobody its results, and is healed or reported."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 from functools import partial

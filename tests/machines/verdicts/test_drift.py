@@ -1,7 +1,5 @@
 """What a split replica finds out about its own outcomes and tables."""
 
-from __future__ import annotations
-
 from fencepost.machines.applying.marks import as_told, mark_of
 from fencepost.machines.verdicts.drift import DriftWatch
 from fencepost.machines.verdicts.standing import Standing

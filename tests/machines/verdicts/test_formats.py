@@ -1,7 +1,5 @@
 """The log and the machines' files store these bytes from feature level 7 on, so they must never change."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec import msgpack
 

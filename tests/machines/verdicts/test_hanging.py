@@ -1,7 +1,5 @@
 """A follower whose machine hangs keeps a bounded number of the cluster's outcomes, and reads the rest from its log."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

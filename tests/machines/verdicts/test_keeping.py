@@ -1,7 +1,5 @@
 """An operator ends a split by choosing one node's state."""
 
-from __future__ import annotations
-
 import asyncio
 from itertools import count
 

@@ -1,7 +1,5 @@
 """Two of three voters serve, although one of them needs a copy of the state and the third never returns."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """With ``apply_on="leader"``, the log holds what the program did, and nothing runs it a second time."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import itertools

@@ -1,7 +1,5 @@
 """Which nodes apply at once, and which collect their entries first."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 

@@ -1,7 +1,5 @@
 """Votes and records that come late, and settings that only one node has."""
 
-from __future__ import annotations
-
 import asyncio
 from itertools import count
 

@@ -1,7 +1,5 @@
 """When the leader appends the slices of a scan, and which scans confirm the copies."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

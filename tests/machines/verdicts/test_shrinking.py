@@ -1,7 +1,5 @@
 """Files shrink on running nodes, by themselves and at ``fencepost machine shrink``."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil

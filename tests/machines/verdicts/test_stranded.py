@@ -1,7 +1,5 @@
 """If no connected voter has a state to give, waiting does not help. The remedy says what does."""
 
-from __future__ import annotations
-
 import pytest
 
 from fencepost import ApplyContext

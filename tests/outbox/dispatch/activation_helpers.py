@@ -1,7 +1,5 @@
 """Reads the activation state of a resource on a simulated node."""
 
-from __future__ import annotations
-
 from ...world import SimNode
 
 

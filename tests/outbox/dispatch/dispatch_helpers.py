@@ -1,7 +1,5 @@
 """Scripts the effects of a simulated resource, and lists the commands that it has applied."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from fencepost.outbox.resource import Attempt

@@ -1,7 +1,5 @@
 """Ways to make attempts fail, and the list of commands that took effect."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from fencepost.outbox.handlers import Retryable

@@ -1,7 +1,5 @@
 """How a new leader activates its resources (docs/lifecycle.md)."""
 
-from __future__ import annotations
-
 import pytest
 
 from fencepost.base.errors import Outcome, ResourceUnavailable, WrongCluster

@@ -1,7 +1,5 @@
 """A resource's responses go into the log of every node. Plugins may return anything, and must not crash a node."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """How a leader stops using its resources, when it is deposed or steps down (docs/lifecycle.md)."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """From committed command to committed outcome: crashes, retries and lanes (docs/lifecycle.md)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

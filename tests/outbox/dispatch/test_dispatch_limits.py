@@ -1,7 +1,5 @@
 """The limits on retries, concurrent calls and batches (docs/lifecycle.md)."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,7 +1,5 @@
 """Querying a resource about commands that a crashed leader left in doubt."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import pytest

@@ -1,7 +1,5 @@
 """Resources prune their records of commands past retention, but keep those of commands that may be retried."""
 
-from __future__ import annotations
-
 import pytest
 
 from fencepost.base.errors import Outcome, ResourceUnavailable, StaleLeader

@@ -1,7 +1,5 @@
 """Failing, unreachable and slow targets do not delay healthy commands. Each test compares virtual run times."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 

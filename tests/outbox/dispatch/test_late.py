@@ -1,7 +1,5 @@
 """Successes that arrive after their timeout, or after their leader has stepped down, are still recorded."""
 
-from __future__ import annotations
-
 from concurrent.futures import Future
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """The admin method ``resource.mode``, which reads or sets how strictly a resource enforces its fence."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any
 

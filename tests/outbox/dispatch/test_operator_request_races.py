@@ -1,7 +1,5 @@
 """Operator requests and deadlines that race with an activation, a query or a lost dispatch entry."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from typing import Any

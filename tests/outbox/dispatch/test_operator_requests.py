@@ -1,7 +1,5 @@
 """Cancel, scheduling, redrive, discard and resolve, from the client's request to the committed entry."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The order in which the queue starts commands, and the verdict on each attempt."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """The runtimes that run effects, and how they report completions to the node's loop."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import threading

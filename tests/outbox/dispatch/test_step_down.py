@@ -1,7 +1,5 @@
 """Stepping down for an unreachable required resource, planned stops, and the record of each election."""
 
-from __future__ import annotations
-
 import pytest
 
 from fencepost.base.errors import ResourceUnavailable

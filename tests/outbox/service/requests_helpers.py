@@ -1,7 +1,5 @@
 """A sink that records the result of a read, a leadership transfer or a membership change."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from fencepost.raft.core.events import Refused

@@ -1,7 +1,5 @@
 """Every request gets exactly one answer, with one of the four statuses (docs/lifecycle.md)."""
 
-from __future__ import annotations
-
 import pytest
 
 from fencepost.base.units import MILLISECOND

@@ -1,7 +1,5 @@
 """The log line for a finished command: its fields, which node writes it, and its rate limit."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """Every request to a leader gets exactly one result in bounded time, whatever happens to that leader."""
 
-from __future__ import annotations
-
 import pytest
 
 from fencepost.outbox.requests import Wait

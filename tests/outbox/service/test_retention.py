@@ -1,7 +1,5 @@
 """Clusters forget finished commands consistently across failovers, snapshots and changes of the setting."""
 
-from __future__ import annotations
-
 import dataclasses
 from uuid import UUID
 

@@ -1,7 +1,5 @@
 """Applies outbox entries one by one, and checks the invariants after each."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from fencepost.base.token import FencingToken

@@ -1,7 +1,5 @@
 """What one entry may change in the outbox's state. The rules for a single state are in outbox/state/invariants.py."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from operator import attrgetter
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """A snapshot holds the state of exactly one index, whatever is applied while its chunks are being read."""
 
-from __future__ import annotations
-
 import sys
 import threading
 from collections.abc import Iterator

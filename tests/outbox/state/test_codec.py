@@ -1,7 +1,5 @@
 """The encoding of outbox entries, and the validation of commands before they enter the log."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Each invariant detects its fault. The tests plant the faults by corrupting the state directly."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """The transitions other than dispatch and outcome: cancel, scheduling, expiry, resolve, redrive and discard."""
 
-from __future__ import annotations
-
 import pytest
 
 from fencepost.base.errors import CommandInvalid, UnknownEntry

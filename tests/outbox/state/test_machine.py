@@ -1,7 +1,5 @@
 """The rules for operation ids and for the life of a command (docs/guarantees.md), with one test per rule."""
 
-from __future__ import annotations
-
 import pytest
 
 from fencepost.base import values

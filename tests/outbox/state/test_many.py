@@ -1,7 +1,5 @@
 """The entries of feature level 8 for many commands."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import astuple, replace
 

@@ -1,7 +1,5 @@
 """Which commands are forgotten and when, and the answer to a resubmission of a forgotten id."""
 
-from __future__ import annotations
-
 from uuid import UUID
 
 import pytest

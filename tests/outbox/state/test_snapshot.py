@@ -1,7 +1,5 @@
 """The outbox's snapshots are complete, unaffected by later entries, and refused if damaged."""
 
-from __future__ import annotations
-
 import pytest
 
 from fencepost.base.errors import StorageCorrupt, StorageFormatUnknown

@@ -1,7 +1,5 @@
 """The state digest is equal for equal states, differs for different states, and is updated by every entry."""
 
-from __future__ import annotations
-
 import hashlib
 
 import msgspec

@@ -1,7 +1,5 @@
 """The tables of command records behave like dicts, but are split into small parts."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

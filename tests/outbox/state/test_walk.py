@@ -4,8 +4,6 @@ All invariants are checked after each entry. The seed is in the test's name, so 
 same log.
 """
 
-from __future__ import annotations
-
 import random
 from itertools import chain, pairwise
 

@@ -1,7 +1,5 @@
 """Writes random logs of outbox entries into a machine, and checks the invariants after each entry."""
 
-from __future__ import annotations
-
 import random
 
 from fencepost.base.token import FencingToken

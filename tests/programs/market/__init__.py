@@ -1,7 +1,5 @@
 """A Django project for tests. Its files run only in other processes, because a process has one set of settings."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

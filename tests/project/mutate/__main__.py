@@ -3,8 +3,6 @@
 Exits with 0 if every fault was caught, 1 if some survived, and 2 if the run could not be made.
 """
 
-from __future__ import annotations
-
 import argparse
 import difflib
 import os

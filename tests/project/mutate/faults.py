@@ -1,7 +1,5 @@
 """The faults that can be planted in a module: those of cosmic-ray's operators, and removed statements."""
 
-from __future__ import annotations
-
 import ast
 import re
 from collections.abc import Callable, Iterator

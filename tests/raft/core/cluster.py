@@ -1,7 +1,5 @@
 """Scripts a simulated cluster of Raft cores. Each event is delivered at once, and the core's outputs are returned."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 
 from fencepost.base.units import MILLISECOND

@@ -3,8 +3,6 @@
 python -m tests.raft.core.elections [SEEDS [CASE ...]]
 """
 
-from __future__ import annotations
-
 import random
 import sys
 from collections import Counter

@@ -1,7 +1,5 @@
 """Puts a single node in the states that the tests of membership start from."""
 
-from __future__ import annotations
-
 from fencepost.base.units import MILLISECOND
 from fencepost.raft.core.configuration import (
     ChangeKind,

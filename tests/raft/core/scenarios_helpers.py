@@ -1,7 +1,5 @@
 """A simulated cluster with short timeouts, for the failure scenarios."""
 
-from __future__ import annotations
-
 from fencepost.raft.core.entry import EntryKind
 from fencepost.raft.core.events import Accepted
 

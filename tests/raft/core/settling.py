@@ -1,7 +1,5 @@
 """Short timeouts, and a check that a membership change has finished, for tests of simulated clusters."""
 
-from __future__ import annotations
-
 from fencepost.base.units import MILLISECOND
 from fencepost.raft.core.options import Options
 

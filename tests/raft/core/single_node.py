@@ -1,7 +1,5 @@
 """Drives a single Raft core, with the test acting as its network, disk and clock."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """The follower's side of AppendEntries. test_scenarios.py covers conflicts and commitment."""
 
-from __future__ import annotations
-
 from fencepost.base.units import SECOND
 from fencepost.raft.core.events import Role
 from fencepost.raft.core.messages import AppendEntriesResponse

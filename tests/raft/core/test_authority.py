@@ -1,7 +1,5 @@
 """A leader without quorum contact must stop acting as leader, whichever event comes next (thesis section 6.2)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

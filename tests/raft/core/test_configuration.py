@@ -1,7 +1,5 @@
 """Configurations as values: legal changes, joint configurations, and their encoding in the log."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from itertools import combinations

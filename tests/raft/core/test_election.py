@@ -1,7 +1,5 @@
 """Elections: campaigning, granting votes and counting them."""
 
-from __future__ import annotations
-
 import pytest
 
 from fencepost.base.units import SECOND

@@ -1,7 +1,5 @@
 """The leader's view of each follower's log, and its limits on messages in flight (thesis section 10.2.1)."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

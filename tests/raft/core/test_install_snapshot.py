@@ -1,7 +1,5 @@
 """Receiving a snapshot: first a single follower, then whole clusters (thesis section 5.3)."""
 
-from __future__ import annotations
-
 import pytest
 
 from fencepost.base.units import MILLISECOND, SECOND

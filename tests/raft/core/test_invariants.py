@@ -1,7 +1,5 @@
 """Tests the invariant checks: each must fail on a state or step that violates it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

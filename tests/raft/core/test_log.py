@@ -1,7 +1,5 @@
 """The in-memory log, quorum arithmetic and option validation."""
 
-from __future__ import annotations
-
 import pytest
 
 from fencepost.base.errors import ConfigurationError

@@ -1,7 +1,5 @@
 """Detecting a follower that has lost acknowledged entries, and a leader that lacks committed ones."""
 
-from __future__ import annotations
-
 import pytest
 
 from fencepost.base.errors import CommittedConflict

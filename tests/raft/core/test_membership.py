@@ -1,7 +1,5 @@
 """Membership changes: when they are accepted, and when they take effect (thesis chapter 4)."""
 
-from __future__ import annotations
-
 import pytest
 
 from fencepost.base.errors import UnknownEntry

@@ -3,8 +3,6 @@
 These are demotions, explicit and unchecked joint configurations, reused ids, no check-quorum, and large clock drift.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from random import Random
 

@@ -1,7 +1,5 @@
 """Linearizable reads: confirmed by a quorum, forwarded by a follower, or served from a lease (thesis section 6.4)."""
 
-from __future__ import annotations
-
 import pytest
 
 from fencepost.base.units import MILLISECOND, SECOND

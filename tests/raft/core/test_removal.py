@@ -1,7 +1,5 @@
 """How a removed node leaves the cluster, whether it leads or follows (thesis chapter 4)."""
 
-from __future__ import annotations
-
 from fencepost.base.units import SECOND
 from fencepost.raft.core.configuration import (
     Change,

@@ -1,7 +1,5 @@
 """The leader's side of replication: pipelining, probes, heartbeats, announcing commits, and size limits."""
 
-from __future__ import annotations
-
 import pytest
 
 from fencepost.base.units import MILLISECOND

@@ -1,7 +1,5 @@
 """The failure scenarios of tests/scenarios.md that need only the Raft core."""
 
-from __future__ import annotations
-
 import pytest
 
 from fencepost.base.errors import CommittedConflict

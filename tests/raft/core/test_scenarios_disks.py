@@ -1,7 +1,5 @@
 """The failure scenarios of tests/scenarios.md in which a write of the Raft core is late, lost or overwritten."""
 
-from __future__ import annotations
-
 import pytest
 
 from fencepost.base.units import MILLISECOND, SECOND

@@ -1,7 +1,5 @@
 """The membership scenarios of tests/scenarios.md, run on simulated clusters."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Sending a snapshot, one chunk at a time (thesis section 5.3)."""
 
-from __future__ import annotations
-
 import pytest
 
 from fencepost.base.units import MILLISECOND, SECOND

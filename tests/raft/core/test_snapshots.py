@@ -1,7 +1,5 @@
 """Taking snapshots, compacting the log, and restarting from both (thesis section 5.1)."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Leadership transfer (thesis section 3.10)."""
 
-from __future__ import annotations
-
 import pytest
 
 from fencepost.base.units import MILLISECOND, SECOND

@@ -1,7 +1,5 @@
 """The window of entries kept in memory: evicting entries, remembering their terms, and reading them from disk."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 import pytest

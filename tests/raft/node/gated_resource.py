@@ -1,7 +1,5 @@
 """A resource whose calls a test can hold, fail and inspect one by one."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 

@@ -1,7 +1,5 @@
 """Options for frequent snapshots, and a network that records and drops messages."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Callable
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """Reading a copy from a capture, and changing one as it arrives."""
 
-from __future__ import annotations
-
 import google_crc32c
 import pytest
 

@@ -1,7 +1,5 @@
 """Nodes compare digests of their state. A node is "outvoted" if a majority agrees on a digest other than its own."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from fencepost.raft.core.configuration import Configuration

@@ -4,8 +4,6 @@ The core says which write a message must wait for. These tests show that the nod
 message with what the sender's disk would hold after a crash.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from fencepost.outbox.requests import AnswerStatus, Wait

@@ -1,7 +1,5 @@
 """What a node measures about itself, and the recent events that it keeps."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Linearizable reads see every earlier commit, on any node. Stale reads report their age."""
 
-from __future__ import annotations
-
 import dataclasses
 from typing import Any
 

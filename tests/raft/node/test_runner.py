@@ -1,7 +1,5 @@
 """The runner thread for blocking work, and how the snapshot keeper divides work between that thread and the loop."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable, Iterable, Iterator

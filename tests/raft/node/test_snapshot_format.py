@@ -1,7 +1,5 @@
 """A node's snapshot is either loaded whole or refused, and a refusal leaves the old state unchanged."""
 
-from __future__ import annotations
-
 import hashlib
 import random
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """Snapshots do almost no work on the node's event loop. All slow work happens on the runner thread."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 

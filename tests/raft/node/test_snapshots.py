@@ -1,7 +1,5 @@
 """Nodes take snapshots while serving, send them without delaying heartbeats, and restore them atomically."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """A stalled leader stops executing effects, and a node with an internal error reports the error and stops."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The order in which a node carries out the outputs of one Raft step. The tests supply those outputs directly."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, cast

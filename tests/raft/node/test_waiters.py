@@ -1,7 +1,5 @@
 """Each waiting proposal gets exactly one result, and the correct one."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """Nodes that keep few entries in memory serve slow followers and restarts from the disk."""
 
-from __future__ import annotations
-
 import dataclasses
 
 import pytest

@@ -1,7 +1,5 @@
 """What a file resource writes, and the paths that it refuses to write to."""
 
-from __future__ import annotations
-
 import json
 import os
 import tempfile

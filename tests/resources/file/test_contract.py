@@ -1,7 +1,5 @@
 """The contract tests on a file resource."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """A leader of a file resource dies or freezes before each of its system calls in turn."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import threading

@@ -1,7 +1,5 @@
 """How an HTTP API's answer, or its absence, decides the outcome of an attempt."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import signal

@@ -239,7 +239,7 @@ async def test_https_goes_through_a_tunnel_that_sees_no_secret(api, pki, proxy_t
 
 
 @pytest.mark.parametrize("proxy_tls", [False, True])
-async def test_nothing_is_sent_through_a_tunnel_to_the_wrong_server(api, pki, proxy_tls, asyncio_complaints):
+async def test_nothing_is_sent_through_a_tunnel_to_the_wrong_server(api, pki, proxy_tls):
     async with (
         raw_server(tls=serving(pki, "other.test")) as server,
         forward_proxy(server.port, login=LOGIN, tls=serving(pki) if proxy_tls else None) as proxy,
@@ -248,8 +248,6 @@ async def test_nothing_is_sent_through_a_tunnel_to_the_wrong_server(api, pki, pr
         async with api(settings, P=proxy.url.replace("//", "//me:hunter%2F2@")) as resource:
             await not_sent(resource, "its certificate is not accepted: Hostname mismatch", "")
     assert server.requests == []
-    # Python 3.11.7 and older log a fault of their own.
-    asyncio_complaints[:] = [line for line in asyncio_complaints if "SSLProtocol._abort()" not in line]
 
 
 async def test_a_forward_proxy_is_used_only_if_it_is_set(api, monkeypatch):

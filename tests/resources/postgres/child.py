@@ -4,8 +4,6 @@ Usage: ``python child.py URL TERM HOLDER``. It prints ``claimed``, then ``betwee
 committed, and continues at the next line of input. Then it prints the outcome of its batch and of one retry.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from typing import Any

@@ -1,7 +1,5 @@
 """Behaviour specific to PostgreSQL: types, contention, deferred constraints, missing tables and ordered lanes."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The contract tests on a real PostgreSQL server, with both kinds of deduplication."""
 
-from __future__ import annotations
-
 import pytest
 
 from fencepost.resources.postgres.tables import Dedupe

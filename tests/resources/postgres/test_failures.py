@@ -1,7 +1,5 @@
 """PostgreSQL failures: frozen holders, cut connections, and servers that restart, freeze or lose data."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """Other programs' writes to a guarded PostgreSQL database are counted or refused."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from typing import Any

@@ -1,7 +1,5 @@
 """How many rows a batch reads from a ledger that has grown since the server last analyzed it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

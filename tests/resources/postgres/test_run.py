@@ -1,7 +1,5 @@
 """Attempts that are sent in one round trip (a run) must behave as if each were sent alone."""
 
-from __future__ import annotations
-
 import json
 import random
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """User handlers: their arguments, the meaning of their exceptions, and their isolation from each other."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import json

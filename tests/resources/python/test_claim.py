@@ -1,7 +1,5 @@
 """Claim hooks tell the target a new leader's token before anything is executed with it."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator, Callable

@@ -1,7 +1,5 @@
 """Query functions, and the horizon within which an attempt may be repeated under its key."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from typing import Any

@@ -1,7 +1,5 @@
 """Runs effects at a Redis resource, and provides a server that a test may stop."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Behaviour specific to Redis: its guarantee, atomic effects of several commands, and numbers above 2^53."""
 
-from __future__ import annotations
-
 import socket
 from contextlib import nullcontext
 from typing import Any

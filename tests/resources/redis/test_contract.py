@@ -1,7 +1,5 @@
 """The contract tests on a real Redis server that syncs every write."""
 
-from __future__ import annotations
-
 import pytest
 
 from ...servers.redis import RedisServer, redis, redis_server

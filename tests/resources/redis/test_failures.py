@@ -1,7 +1,5 @@
 """A Redis server that loses its script, hangs or is killed."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 

@@ -1,7 +1,5 @@
 """An S3 resource whose server is cut off, frozen, emptied or incompatible."""
 
-from __future__ import annotations
-
 import json
 import signal
 from datetime import UTC, datetime

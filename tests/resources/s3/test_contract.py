@@ -1,7 +1,5 @@
 """The contract tests on a real S3 server."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 import pytest

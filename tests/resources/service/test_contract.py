@@ -1,7 +1,5 @@
 """`effect_contract` through the kind `service`. Each node has its own worker, which freezes and crashes with it."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from itertools import count
 from typing import Any

@@ -1,7 +1,5 @@
 """Opens a SQLite resource for a test, and reads and writes its database from outside."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import AsyncIterator, Callable
 from contextlib import closing

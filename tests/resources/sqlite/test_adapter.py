@@ -1,7 +1,5 @@
 """Behaviour specific to SQLite: parameters, results, and the thread that runs the statements."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

@@ -1,7 +1,5 @@
 """What can go wrong with SQLite: missing tables, partly failed transactions, locks, and files that disappear."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sqlite3

@@ -1,7 +1,5 @@
 """Other programs' writes to a guarded SQLite database are counted or refused."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import AsyncIterator
 from contextlib import closing

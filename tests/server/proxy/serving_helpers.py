@@ -1,7 +1,5 @@
 """Runs a proxy process in front of an API, and sends requests to it."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What the proxy forwards and answers: headers, paths, lengths, and a fence file that fails."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import AsyncIterator
 from functools import partial

@@ -1,7 +1,5 @@
 """An HTTP resource that calls its API through a real proxy process."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import asdict
 

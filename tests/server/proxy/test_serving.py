@@ -1,7 +1,5 @@
 """A real proxy process in front of a real API process that has no fence of its own."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

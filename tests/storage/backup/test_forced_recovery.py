@@ -1,7 +1,5 @@
 """Forced recovery: the state that it produces, and crashes at each of its steps."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

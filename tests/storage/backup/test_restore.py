@@ -1,7 +1,5 @@
 """Backups and restore: damaged files are refused, and an interrupted restore can be completed."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """A disk that fills up: the warning, releasing the reserve file, and recovery once space is freed."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from collections.abc import Callable, Iterator

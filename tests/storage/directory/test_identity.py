@@ -1,7 +1,5 @@
 """The identity of a data directory: locking, mismatches, and damaged or missing state files."""
 
-from __future__ import annotations
-
 import errno
 import os
 import subprocess

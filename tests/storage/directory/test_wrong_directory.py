@@ -1,7 +1,5 @@
 """Each kind of wrong data directory is refused with a specific error code and left unchanged."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """Compacting and resetting the log: which segments are deleted, and which damage is refused."""
 
-from __future__ import annotations
-
 import errno
 
 import pytest

@@ -1,7 +1,5 @@
 """Runs the log store's contract on a real folder and a simulated disk, and checks that it catches faults."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

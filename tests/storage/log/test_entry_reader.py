@@ -1,7 +1,5 @@
 """Reading entries back from the log's files, also during writes and from a failing disk."""
 
-from __future__ import annotations
-
 import errno
 import gc
 import tracemalloc

@@ -6,8 +6,6 @@ truncated, and so is a missing end of that segment. Other damage to live data is
 index.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Record framing: encoding, checksums, and data that must not be mistaken for a record."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """Replaying the log: entries must be contiguous, terms must not fall, and votes must not change."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Spare segments, which are prepared in advance by recycling an old segment or writing zeros."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Callable
 

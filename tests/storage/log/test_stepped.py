@@ -1,7 +1,5 @@
 """The stepped mode of the log store, in which the caller drives it deterministically without a thread."""
 
-from __future__ import annotations
-
 import errno
 import threading
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Recovery repairs torn writes, refuses other damage, and never silently returns different data."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from random import Random

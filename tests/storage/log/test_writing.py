@@ -1,7 +1,5 @@
 """Writing a batch: one write and one sync, short writes continued, and no buffers copied."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from types import SimpleNamespace
 from typing import cast

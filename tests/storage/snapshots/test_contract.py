@@ -1,7 +1,5 @@
 """Runs the snapshot store's contract on every implementation, and checks that it catches faults."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Snapshots on disk: I/O failures, crashes, damage, format versions, and consistency with the log."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import closing
 

@@ -1,7 +1,5 @@
 """Short constructors for the operations of hand-written histories."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from fencepost.base.token import FencingToken

@@ -3,8 +3,6 @@
 They share no code with the checker's models, so that they can expose bugs in them.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from typing import Any, Protocol

@@ -1,7 +1,5 @@
 """A brute-force linearizability check that tries every order. Usable only for a few operations."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from math import inf
 

@@ -1,7 +1,5 @@
 """Seeded recordings of concurrent clients. They are linearizable by construction."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """Generates small histories, and compares the checker's verdicts on them with the oracle's."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from random import Random

@@ -1,7 +1,5 @@
 """Hand-written histories of strings and lists."""
 
-from __future__ import annotations
-
 import pytest
 
 from fencepost.testing.checkers import Append, Operation, Verdict, check

@@ -1,7 +1,5 @@
 """Explanations name the first result that cannot be linearized, and give a valid order up to it."""
 
-from __future__ import annotations
-
 import pytest
 
 from fencepost.testing.checkers import Append, Judgement, Model, Operation, Register, Status, Verdict, check, lines

@@ -1,7 +1,5 @@
 """Hand-written histories of a fenced resource, checked by search and by the fence properties."""
 
-from __future__ import annotations
-
 import pytest
 
 from fencepost.base.token import FencingToken

@@ -1,7 +1,5 @@
 """Parsing of history files, inference of the model, and error messages with file and line."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Compares the checker with a brute-force oracle on thousands of small histories."""
 
-from __future__ import annotations
-
 import pytest
 
 from .objects import KINDS

@@ -1,7 +1,5 @@
 """Recorded histories are legal, and become illegal when an impossible result is inserted."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from itertools import pairwise

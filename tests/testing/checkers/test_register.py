@@ -1,7 +1,5 @@
 """Hand-written histories of a register."""
 
-from __future__ import annotations
-
 import pytest
 
 from fencepost.testing.checkers import Operation, Register, Verdict

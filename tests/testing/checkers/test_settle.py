@@ -1,7 +1,5 @@
 """Resolving ("settling") unknown outcomes from the log, and finding where the log contradicts the clients."""
 
-from __future__ import annotations
-
 import pytest
 
 from fencepost.testing.checkers import (

@@ -1,7 +1,5 @@
 """Recorded histories with verdicts from an independent checker. FENCEPOST_HISTORIES names their folder."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """An in-memory ledger, with correct handlers and subtly wrong ones that write to it."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """The additional contract checks (cells) for handlers with a claim hook, run on correct and faulty hooks."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from typing import Any

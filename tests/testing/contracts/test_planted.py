@@ -1,7 +1,5 @@
 """Handlers with one bug each. The contract test must find the bug and name the checks (cells) that it violates."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from typing import Any

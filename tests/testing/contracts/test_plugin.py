@@ -1,7 +1,5 @@
 """The pytest plugin, tested by running pytest on a user's file in a subprocess."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

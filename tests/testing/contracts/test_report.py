@@ -1,7 +1,5 @@
 """Contract reports. A check (cell) that could not be run is never reported as passed."""
 
-from __future__ import annotations
-
 import sys
 import threading
 from collections.abc import Callable, Iterator

@@ -3,8 +3,6 @@
 The long runs interrupt a node at many steps, and the short ones at a few.
 """
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Callable
 from pathlib import Path

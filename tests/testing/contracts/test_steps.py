@@ -1,7 +1,5 @@
 """The stepper can freeze a thread before any line, and a simulated crash never skips an ``__exit__``."""
 
-from __future__ import annotations
-
 import sys
 import threading
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Test environments (``World``) for running the contract checks on the built-in resources."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import sqlite3

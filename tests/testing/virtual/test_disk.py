@@ -1,7 +1,5 @@
 """The simulated disk: what survives kills, power losses and I/O errors."""
 
-from __future__ import annotations
-
 import errno
 from pathlib import Path
 from random import Random

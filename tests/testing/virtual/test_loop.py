@@ -1,7 +1,5 @@
 """The simulated event loop: asyncio on virtual time, pauses, blocked threads and drifting clocks."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections.abc import Coroutine

@@ -1,7 +1,5 @@
 """The HTTP port: its limits, and how it frames responses."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """The probes that supervisors and load balancers call."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Which peers the transport admits, and what it tells those that it refuses."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

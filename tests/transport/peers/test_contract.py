@@ -1,7 +1,5 @@
 """The contract of every Transport, tested in memory and on real sockets."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 
 import pytest

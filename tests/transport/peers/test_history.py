@@ -1,7 +1,5 @@
 """Which peers a node believes when they dispute its data directory, and whose origin it takes."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

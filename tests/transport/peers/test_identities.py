@@ -1,7 +1,5 @@
 """Handshakes detect and refuse copies of a data directory, and nodes of another incarnation."""
 
-from __future__ import annotations
-
 import pytest
 from structlog.testing import capture_logs
 

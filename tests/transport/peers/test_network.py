@@ -1,7 +1,5 @@
 """The transport between nodes on real sockets: silent peers, name resolution and closing."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

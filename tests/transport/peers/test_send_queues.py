@@ -1,7 +1,5 @@
 """The bounded send queues of one peer."""
 
-from __future__ import annotations
-
 import pytest
 
 from fencepost.transport.peers.send_queues import FrameQueue, SendQueues

@@ -1,7 +1,5 @@
 """Peers that are added, removed and moved while a node runs, and members that it does not know yet."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import socket

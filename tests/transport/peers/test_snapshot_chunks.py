@@ -1,7 +1,5 @@
 """Sending a snapshot to one peer does not delay heartbeats to that peer or to others."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """State digests reach every peer, in order with other messages."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from fencepost.raft.core.messages import StateDigest, TimeoutNow

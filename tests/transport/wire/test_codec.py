@@ -1,7 +1,5 @@
 """Frame bodies: each type survives a round trip, and malformed bodies are refused."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Framing yields the same frames however the stream is split, and refuses everything else."""
 
-from __future__ import annotations
-
 from random import Random
 from struct import pack
 

@@ -1,7 +1,5 @@
 """Which handshakes are accepted, and each reason for refusing one."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -2,7 +2,7 @@
 
 import sqlite3
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from django.apps import apps
 from django.db import DataError, IntegrityError, NotSupportedError, connections
@@ -14,12 +14,10 @@ from ...machines.sqlite.statements import refused
 from ...machines.sqlite.writer import Writer
 from .lent import Lent
 
-R = TypeVar("R")
-
 _REJECTING = (IntegrityError, DataError, NotSupportedError)
 
 
-def run(db: object, function: Callable[[Any], R]) -> R:
+def run[R](db: object, function: Callable[[Any], R]) -> R:
     if not isinstance(db, Connection):
         return function(db)
     aliases = [alias for alias, each in connections.settings.items() if each["ENGINE"] == __package__]

@@ -1,23 +1,19 @@
 """The functions that an application calls. They can be imported without Django."""
 
-from __future__ import annotations
-
 import inspect
 import sqlite3
 from collections.abc import Callable, Sequence
 from functools import update_wrapper
-from typing import Any, Concatenate, ParamSpec, TypeVar, cast
+from typing import Any, Concatenate, cast
 
 from ...base.errors import ConfigurationError
+from ...base.signatures import signature_of
 from ...machines.machine_codecs import _function_of
 from ...machines.protocols import ApplyContext
 from ...machines.sqlite.preparing import Preparation
 
-P = ParamSpec("P")
-R = TypeVar("R")
 
-
-def with_django(function: Callable[Concatenate[Any, P], R]) -> Callable[Concatenate[sqlite3.Connection, P], R]:
+def with_django[**P, R](function: Callable[Concatenate[Any, P], R]) -> Callable[Concatenate[sqlite3.Connection, P], R]:
     """Let an ``apply``, a migration or a query of a :class:`SqliteMachine` use Django's ORM.
 
     The function gets Django's connection in place of ``db``. The machine needs ``apply_on="leader"`` and
@@ -33,7 +29,7 @@ def with_django(function: Callable[Concatenate[Any, P], R]) -> Callable[Concaten
         return loans.run(db, lambda connection: function(connection, *arguments, **named))
 
     update_wrapper(call, _function_of(function))  # The codecs come from the annotations.
-    vars(call)["__signature__"] = inspect.signature(function)
+    vars(call)["__signature__"] = signature_of(function)
     return call
 
 

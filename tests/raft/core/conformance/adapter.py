@@ -4,8 +4,6 @@
 compared only when no message is in flight, so the number of messages may differ.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """Quorum arithmetic and configuration changes against the tables of etcd-io/raft."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from pathlib import Path

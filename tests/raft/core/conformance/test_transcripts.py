@@ -1,7 +1,5 @@
 """Compares this core's states with those that etcd-io/raft recorded for its interaction tests."""
 
-from __future__ import annotations
-
 import gc
 import importlib.util
 import sys

@@ -4,8 +4,6 @@ Nothing happens without a directive: messages stay queued until they are deliver
 Disk writes complete immediately unless a ``hold`` directive keeps them pending.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Runs every scenario text and compares the output with the expectations in it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -7,8 +7,6 @@ To write a text, list the directives with ``----`` below each and run ``python -
 FILE...`` to fill in the output. Check that the output is correct before you commit it.
 """
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 from typing import NamedTuple
