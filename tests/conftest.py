@@ -18,6 +18,8 @@ import structlog
 
 from fencepost.base.logs import redirect
 
+from .processes import LEFT_RUNNING
+
 ROOT = Path(__file__).resolve().parent.parent
 
 collect_ignore = ["compat"]  # It has a runner of its own, and importing one of its programs would run it.
@@ -135,6 +137,12 @@ def logging_of_no_other_test() -> Iterator[None]:
     yield
     structlog.reset_defaults()
     redirect(None)
+
+
+@pytest.fixture(autouse=True)
+def no_process_left_running() -> Iterator[None]:
+    with LEFT_RUNNING:
+        yield
 
 
 @pytest.fixture(autouse=True, scope="module")

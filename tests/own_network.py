@@ -3,10 +3,11 @@
 import os
 import re
 import shutil
-import subprocess
 import sys
 
 import pytest
+
+from .processes import run_process
 
 _INSIDE = "TESTS_OWN_NETWORK"
 _UNSHARE = ("unshare", "--map-root-user", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh")
@@ -21,20 +22,16 @@ def in_own_network(request, *, other_users=False):
     if os.environ.get(_INSIDE) == str(os.getppid()):
         return True
     unshare = [each for each in _UNSHARE if not (other_users and each == "--map-root-user")]
-    if not shutil.which("unshare") or subprocess.run([*unshare, "true"], capture_output=True, check=False).returncode:
+    if not shutil.which("unshare") or run_process([*unshare, "true"], exits=None).returncode:
         pytest.skip("cannot create a network namespace")
     # With the default folder, pytest would delete the files of earlier runs at its end, racing with others that do so.
     folder = request.getfixturevalue("tmp_path_factory").mktemp("net")
     options = ["-p", "no:cacheprovider", f"--basetemp={folder}", "-m", "", "-rsfE"]
-    ran = subprocess.run(
+    ran = run_process(
         [*unshare, sys.executable, "-m", "pytest", *options, request.node.nodeid],
         cwd=request.config.rootpath,
         env={**os.environ, _INSIDE: str(os.getpid())},
-        capture_output=True,
-        text=True,
-        check=False,
     )
-    assert ran.returncode == 0, ran.stdout + ran.stderr
     if skipped := re.search(r"^SKIPPED .*", ran.stdout, re.MULTILINE):
         pytest.skip(skipped[0])  # A skip also exits with 0, and must not count as a pass.
     return False

@@ -67,6 +67,10 @@ class LocalCluster(NodeProcesses):
         self.commands[node] = next(iter(self.commands.values()))
         return peer
 
+    async def launch(self, *nodes: str) -> None:
+        """Start these nodes. A subclass also waits for what its program needs."""
+        self.start(*nodes)
+
     async def all_ready(self, *, within_s: float = 30.0) -> Status:
         """Like :meth:`ready`, but also wait until every node, not just a majority, is up and has caught up."""
         await self.caught_up((await self.ready(within_s=within_s))["commit_index"], within_s=within_s)

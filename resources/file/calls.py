@@ -26,7 +26,7 @@ class Calls:
         """Rename ``old`` to ``new``. Only ``new`` is relative to the folder ``at``."""
         os.rename(old, new, dst_dir_fd=at)
 
-    def list(self, path: str) -> list[str]:
+    def names(self, path: str) -> list[str]:
         return sorted(os.listdir(path))
 
     def read(self, path: str) -> bytes:

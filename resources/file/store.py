@@ -145,7 +145,7 @@ class FileStore:
         command because of files that its successor wrote.
         """
         try:
-            self._calls.list(self._at("epochs", epoch.name))
+            self._calls.names(self._at("epochs", epoch.name))
         except FileNotFoundError as error:
             raise Revoked from error
 
@@ -219,7 +219,7 @@ class FileStore:
             self._calls.mkdir(path)
         self._calls.sync_folder(self._at("epochs"))
         lower: list[str] = []
-        for name in self._calls.list(self._at("epochs")):
+        for name in self._calls.names(self._at("epochs")):
             other = Epoch.of(name)
             if other is None or other == mine:
                 continue
@@ -233,7 +233,7 @@ class FileStore:
         for name in lower:
             self._remove(name)
         # Finish other leaders' interrupted removals before reading the state.
-        for name in self._calls.list(self._at("trash")):
+        for name in self._calls.names(self._at("trash")):
             self._empty_and_remove(self._at("trash", name))
         self._entered = mine
         return True
@@ -255,7 +255,7 @@ class FileStore:
         # so empty it repeatedly until rmdir succeeds.
         while True:
             try:
-                for name in self._calls.list(trashed):
+                for name in self._calls.names(trashed):
                     with contextlib.suppress(FileNotFoundError):
                         self._calls.unlink(os.path.join(trashed, name))
                 self._calls.rmdir(trashed)
@@ -290,7 +290,7 @@ class FileStore:
         staged files.
         """
         wanted = {move.staged for move in state.moves}
-        for name in self._calls.list(self._at("staged")):
+        for name in self._calls.names(self._at("staged")):
             if name < epoch.rank and name not in wanted:
                 with contextlib.suppress(FileNotFoundError):
                     self._calls.unlink(self._at("staged", name))

@@ -122,16 +122,18 @@ def _hold(held: contextlib.ExitStack, port: int) -> bool:
     return True
 
 
-async def until[T](look: Callable[[], Awaitable[T | None]], *, within_s: float, what: str) -> T:
-    """Poll ``look`` until it returns a true value, and return that value. Raises CheckFailed on timeout."""
+async def until[T](
+    look: Callable[[], Awaitable[T | None] | T | None], *, within_s: float, what: str, interval_s: float = POLL_S
+) -> T:
+    """Poll ``look``, a plain or an async function, until it returns a true value. Raises CheckFailed on timeout."""
     deadline = time.monotonic() + within_s
     while True:
-        found = await look()
-        if found:
+        seen = look()
+        if found := await seen if isinstance(seen, Awaitable) else seen:
             return found
         if time.monotonic() >= deadline:
             raise CheckFailed(f"{what}: not within {within_s:g} s")
-        await asyncio.sleep(POLL_S)
+        await asyncio.sleep(interval_s)
 
 
 class NodeProcesses:
@@ -206,7 +208,7 @@ class NodeProcesses:
         lines = self.log_path(node).read_text(encoding="utf-8", errors="replace").splitlines()
         return lines[-1] if lines else ""
 
-    def signal(self, number: signal.Signals, *nodes: str) -> None:
+    def signal(self, number: int, *nodes: str) -> None:
         for node in nodes:
             self.processes[node].send_signal(number)
 
@@ -238,11 +240,8 @@ class NodeProcesses:
         """Wait for a node to exit and return its exit code, which is negative if a signal ended it."""
         process = self.processes[node]
 
-        async def ended() -> tuple[int] | None:
-            code = process.poll()
-            return None if code is None else (code,)
-
-        return (await until(ended, within_s=within_s, what=f"end of node {node}"))[0]
+        await until(lambda: process.poll() is not None, within_s=within_s, what=f"end of node {node}")
+        return process.wait()
 
     async def stop(self, *nodes: str, within_s: float = GRACE_S) -> dict[str, int]:
         """Send SIGTERM to these nodes, by default all running ones, and return their exit codes."""

@@ -3,7 +3,6 @@
 import os
 import re
 import shutil
-import subprocess
 import sys
 from importlib.metadata import version
 from importlib.util import find_spec
@@ -12,6 +11,8 @@ from pathlib import Path
 import pytest
 
 from fencepost.testing.cluster.local import free_peer_addresses
+
+from ..processes import run_process
 
 pytestmark = pytest.mark.slow
 
@@ -66,10 +67,7 @@ def run(folder: Path, program: str) -> str:
     """The message and the remedy of the program's ConfigurationError, or nothing if it ends well."""
     lines = "".join(f"    {line}\n" for line in program.format(address=free_peer_addresses(["n1"])["n1"]).splitlines())
     guarded = f"import fencepost\ntry:\n{lines}except fencepost.ConfigurationError as e: print(e.message, e.next_step)"
-    done = subprocess.run(
-        [sys.executable, "-B", "-c", guarded], cwd=folder, capture_output=True, text=True, timeout=120
-    )
-    assert done.returncode == 0, done.stderr
+    done = run_process([sys.executable, "-B", "-c", guarded], cwd=folder)
     return done.stdout
 
 

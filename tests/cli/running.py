@@ -15,6 +15,8 @@ from click.testing import CliRunner, Result
 
 from fencepost.cli.root import fencepost
 
+from ..processes import PIPES, start_process
+
 SOURCES = Path(__file__).resolve().parents[2] / "src"
 PROGRAM = [sys.executable, "-c", "from fencepost.cli.main import main; main()"]
 
@@ -71,11 +73,4 @@ def fork(*arguments: str) -> multiprocessing.Process:
 
 def start(*arguments: str, cwd: Path | None = None, **environment_more: str) -> subprocess.Popen[bytes]:
     """Start the CLI as a subprocess, with pipes for stdin, stdout and stderr."""
-    return subprocess.Popen(
-        [*PROGRAM, *arguments],
-        cwd=cwd,
-        env=environment(**environment_more),
-        stdin=subprocess.PIPE,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.PIPE,
-    )
+    return start_process([*PROGRAM, *arguments], cwd=cwd, env=environment(**environment_more), **PIPES)

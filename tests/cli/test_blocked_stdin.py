@@ -3,6 +3,7 @@
 import subprocess
 import sys
 
+from ..processes import start_process
 from .running import environment
 
 # interrupt_main() leaves a signal pending without interrupting any system call.
@@ -17,5 +18,5 @@ read_payload("-")
 
 
 def test_a_pending_signal_ends_the_wait_for_input():
-    with subprocess.Popen([sys.executable, "-P", "-c", PROGRAM], stdin=subprocess.PIPE, env=environment()) as process:
-        assert process.wait(timeout=20) == 130
+    process = start_process([sys.executable, "-P", "-c", PROGRAM], stdin=subprocess.PIPE, env=environment())
+    assert process.wait(timeout=20) == 130

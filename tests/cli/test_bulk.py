@@ -22,6 +22,7 @@ from fencepost.cli.output import Renderer
 from fencepost.outbox.requests import AnswerStatus, Wait
 from fencepost.outbox.state.codec import Command, digest
 
+from ..processes import start_process
 from .bulk_helpers import FATES, bulk, counts, write
 from .nodes import Cluster, unused_address
 from .running import PROGRAM, environment, run, start
@@ -466,7 +467,7 @@ def test_progress_is_displayed_on_a_terminal(cluster: Cluster, tmp_path: Path) -
     source = write(tmp_path / "rows", [{"id": f"bar{number}"} for number in range(5)])
     terminal, inner = pty.openpty()
     command = ("submit", "bank", "pay", "--bulk", source, "--endpoints", cluster.endpoints)
-    process = subprocess.Popen(
+    process = start_process(
         [*PROGRAM, *command], env=environment(TERM="xterm", COLUMNS="120"), stdout=subprocess.PIPE, stderr=inner
     )
     os.close(inner)

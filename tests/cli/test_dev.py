@@ -17,6 +17,7 @@ from fencepost.sources.table import Owner, SourceState, Stamp
 from fencepost.testing.cluster.local import free_peer_addresses, node_command
 
 from ..ledger import sqlite_ledger
+from ..processes import started
 from ..waiting import eventually
 from .running import run, run_json
 
@@ -58,11 +59,10 @@ def dev(tmp_path, monkeypatch):
         with ExitStack() as stack, (tmp_path / "dev.log").open("w") as log:
             address = free_peer_addresses(["n1"], reserved=stack)["n1"]
             command = [*node_command(), "dev", *arguments, "--address", address, "-o", "jsonl"]
-            with subprocess.Popen(command, cwd=tmp_path, stdout=subprocess.PIPE, stderr=log, text=True) as process:
-                try:
-                    yield Dev(process, tmp_path / "dev.log")
-                finally:
-                    process.terminate()
+            with started(
+                command, cwd=tmp_path, stdout=subprocess.PIPE, stderr=log, text=True, ending=signal.SIGTERM
+            ) as process:
+                yield Dev(process, tmp_path / "dev.log")
 
     return start
 

@@ -2,7 +2,6 @@
 
 import os
 import shutil
-import subprocess
 
 import pytest
 
@@ -11,6 +10,7 @@ from fencepost.cli.commands.cluster.member_file import shared_tables
 from fencepost.client.settings import resolve
 from fencepost.server.config.file import load
 
+from ..processes import run_process
 from ..server.config_helpers import GOOD, LEDGER
 from .running import PROGRAM, environment, run
 
@@ -73,11 +73,11 @@ def test_service_variables_are_ignored_but_mistaken_settings_are_not(tmp_path, s
 def test_an_unreadable_client_file_matters_only_when_it_is_needed(tmp_path, unreadable, has_endpoints, code):
     rights = "-dac_override,-dac_read_search"
     as_user = [] if os.getuid() else ["setpriv", f"--inh-caps={rights}", f"--bounding-set={rights}"]
-    if as_user and (not shutil.which("setpriv") or subprocess.run([*as_user, "true"], check=False).returncode):
+    if as_user and (not shutil.which("setpriv") or run_process([*as_user, "true"], exits=None).returncode):
         pytest.skip("root ignores file permissions, and setpriv is not usable")
     (tmp_path / "fencepost.toml").write_text("[client]\n")
     command = ["sh", "-c", f'chmod 0 {unreadable} && exec "$@"', "-", *as_user, *PROGRAM, "explain", "NO_LEADER"]
     variables = environment(XDG_CONFIG_HOME=str(tmp_path), FENCEPOST_ENDPOINTS="127.0.0.1:9" * has_endpoints)
-    ran = subprocess.run(command, cwd=tmp_path, env=variables, capture_output=True, check=False)
+    ran = run_process(command, cwd=tmp_path, env=variables, text=False, exits=None)
     tmp_path.chmod(0o700)
     assert ran.returncode == code, ran.stderr

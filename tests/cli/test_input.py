@@ -3,7 +3,6 @@
 import gzip
 import io
 import json
-import subprocess
 import tracemalloc
 import zlib
 
@@ -17,6 +16,7 @@ from fencepost.cli.input_files import RECORD_CHARACTERS_MAX, read_payload, stdin
 from fencepost.cli.output import Renderer
 from fencepost.cli.payload import parse_time
 
+from ..processes import run_process
 from .running import PROGRAM, environment, run, run_json
 
 ROWS = [{"id": "01", "note": 'Zoë, "]"\r\n'}, {"id": "02", "note": "x" * 70_000}]
@@ -187,7 +187,7 @@ def test_a_piped_payload_is_left_unread_with_a_warning(cluster):
         "--endpoints",
         cluster.endpoints,
     ]
-    done = subprocess.run(command, input=b'{"cents": 5}', env=environment(), capture_output=True, check=True)
+    done = run_process(command, input=b'{"cents": 5}', env=environment(), text=False)
     assert b"standard input is ignored" in done.stderr
     assert done.stdout.endswith(b'{"cents": 5}')
 
@@ -213,7 +213,7 @@ def test_a_resume_file_that_cannot_grow_does_not_stop_the_run(cluster, tmp_path)
     ]
     command = ["sh", "-c", 'ulimit -f 1; exec "$@"', "sh", *PROGRAM, *words]
     settings = environment(PYTHONDONTWRITEBYTECODE="1")
-    done = subprocess.run(command, input=lines, text=True, env=settings, capture_output=True, check=True)
+    done = run_process(command, input=lines, env=settings)
     assert (done.stderr.count("--resume-file"), len(cluster.ids())) == (1, 50)
     code, again = run_json(*words, input=lines)
     assert code == 0

@@ -7,7 +7,6 @@ import os
 import select
 import shlex
 import signal
-import subprocess
 import sys
 from pathlib import Path
 
@@ -16,6 +15,7 @@ import pytest
 from fencepost import SyncClient
 from fencepost.jepsen.rigs.nodes import LocalCluster
 
+from ..processes import run_process, start_process
 from ..waiting import eventually
 from .main_helpers import examples_of
 from .running import PROGRAM, environment, run, run_json, start
@@ -104,7 +104,7 @@ def test_a_job_keeps_its_locale(given):
     variables = {name: value for name, value in environment().items() if not name.startswith(("LC_", "LANG"))}
     variables |= {"LC_CTYPE": given} if given else {}
     job = [*PROGRAM, "lock", "locale", "--", "sh", "-c", "echo ${LC_CTYPE-None}"]
-    assert subprocess.check_output(job, env=variables, text=True, timeout=60) == f"{given}\n"
+    assert run_process(job, env=variables).stdout == f"{given}\n"
 
 
 def test_a_process_waiting_to_lead_survives_sighup(launch):
@@ -207,7 +207,7 @@ def test_the_child_process_ends_if_the_wrapper_is_stopped_or_killed(launch):
 def test_the_child_process_ends_if_the_watchdog_is_killed(launch):
     wrapper = launch("lock f", STUBBORN)
     pid, _ = words(wrapper)
-    watchdog = subprocess.check_output(["pgrep", "-P", str(wrapper.pid), "-f", "watchdog.py"])
+    watchdog = run_process(["pgrep", "-P", str(wrapper.pid), "-f", "watchdog.py"], text=False).stdout
     os.kill(int(watchdog), signal.SIGKILL)
     until_gone(pid)
     assert wrapper.wait(60) == 1
@@ -229,7 +229,7 @@ def test_ctrl_c_also_ends_the_calling_script():
 
 def converse(script, *steps):
     terminal, child = os.openpty()
-    with subprocess.Popen(["bash", "-c", script], preexec_fn=lambda: os.login_tty(child), env=environment()):
+    with start_process(["bash", "-c", script], preexec_fn=lambda: os.login_tty(child), env=environment()):
         os.close(child)
         try:
             for typed, shown in steps:

@@ -3,7 +3,6 @@
 import json
 import re
 import shlex
-import subprocess
 import sys
 import time
 from collections.abc import Iterator, Mapping
@@ -26,6 +25,7 @@ from fencepost.jepsen.crashes.real import live_on
 from fencepost.server.config.settings import NodeConfiguration
 from fencepost.server.proxy.settings import ProxySettings
 
+from ..processes import run_process
 from ..server.config_helpers import GOOD, LEDGER
 from ..transport.certificates import Pki
 from . import nodes
@@ -449,9 +449,7 @@ def test_a_cli_command_imports_only_the_modules_that_it_needs() -> None:
         "heavy = ('rich', 'uvloop', 'fencepost.client.api', 'fencepost.storage'); "
         "print([name for name in heavy if name in sys.modules])"
     )
-    found = subprocess.run(
-        [sys.executable, "-c", script], env=environment(), capture_output=True, check=True, timeout=30, text=True
-    )
+    found = run_process([sys.executable, "-c", script], env=environment())
     assert found.stdout.splitlines()[-1] == "[]"
 
 
@@ -459,7 +457,7 @@ def test_submit_starts_without_the_slow_imports(shop: Cluster) -> None:
     """Each of these imports would add several milliseconds to every submission."""
     program = [sys.executable, "-X", "importtime", *PROGRAM[1:]]
     words = ("submit", "ledger", "credit", "{}", "--wait", "committed", "--endpoints", shop.endpoints)
-    done = subprocess.run([*program, *words], env=environment(), capture_output=True, check=True, text=True, timeout=60)
+    done = run_process([*program, *words], env=environment())
     loaded = {line.rpartition("|")[2].strip() for line in done.stderr.splitlines()}
     assert "fencepost.client.api" in loaded
     libraries = r"structlog|rich|uvloop|cryptography|sqlite3|csv|difflib|importlib\.metadata"
@@ -483,7 +481,7 @@ print([name for name in sys.modules if name.startswith(("fencepost.cli.commands"
 """
     groups = [" ".join(path) for path, found in every_command() if isinstance(found, FencepostGroup)]
     program = [sys.executable, "-c", script, *groups]
-    found = subprocess.run(program, env=environment(), capture_output=True, check=True, timeout=30, text=True)
+    found = run_process(program, env=environment())
     assert "plain\nstart\nRun one node until SIGINT or SIGTERM.\n" in found.stdout
     assert found.stdout.splitlines()[-1] == "[]"
 
@@ -497,14 +495,7 @@ def test_showing_help_does_not_import_the_jepsen_package() -> None:
     )
     words = [" ".join(path) for path, _ in every_command()]
     assert "jepsen check" in words
-    found = subprocess.run(
-        [sys.executable, "-c", script, *words],
-        env=environment(),
-        capture_output=True,
-        check=True,
-        timeout=30,
-        text=True,
-    )
+    found = run_process([sys.executable, "-c", script, *words], env=environment())
     assert found.stdout.splitlines()[-1] == "[]"
 
 

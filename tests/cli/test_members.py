@@ -17,6 +17,7 @@ from fencepost.cli.commands.cluster.member import consequences
 from fencepost.cli.output import NotPromoted, Renderer
 from fencepost.raft.core.configuration import Configuration
 
+from ..processes import start_process
 from .nodes import THREE, Cluster, unused_address
 from .running import PROGRAM, environment, error_of, run, run_json
 
@@ -204,7 +205,7 @@ def test_remove_has_to_be_confirmed(trio: Cluster) -> None:
 def test_remove_asks_for_confirmation_at_a_terminal(own: Cluster, typed: str, code: int, left: int) -> None:
     ours, theirs = pty.openpty()
     command = [*PROGRAM, *at(own, "member", "remove", "n1")]
-    process = subprocess.Popen(
+    process = start_process(
         command, stdin=theirs, stdout=subprocess.PIPE, stderr=subprocess.PIPE, env=environment(), text=True
     )
     os.write(ours, f"{typed}\n".encode())

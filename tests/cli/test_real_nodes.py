@@ -1,10 +1,9 @@
 """Commands whose answers depend on real node processes."""
 
-import asyncio
 import json
 import sqlite3
 import subprocess
-from contextlib import AsyncExitStack, closing, suppress
+from contextlib import AsyncExitStack, closing
 
 import pytest
 
@@ -12,10 +11,12 @@ from fencepost import Command
 from fencepost.base.errors import Busy
 from fencepost.jepsen.rigs.nodes import LocalCluster
 from fencepost.outbox.requests import Wait
-from fencepost.testing.cluster.local import node_command, until
+from fencepost.testing.cluster.local import node_command
 
 from ..end_to_end.operator_shell import HANDLER, shell
 from ..end_to_end.support import FAST, LEDGER, credit, fencepost
+from ..processes import started
+from ..waiting import eventually_async
 from .running import PROGRAM, environment
 
 pytestmark = [pytest.mark.servers, pytest.mark.endure]
@@ -51,28 +52,14 @@ async def test_no_command_of_a_cancelled_file_runs_although_its_leader_and_its_c
         await client.submit(
             Command("right", "ledger", "credit", "a", {"account": "a", "cents": 7}), wait=Wait.COMMITTED
         )
-        arguments = (
-            "command",
-            "cancel",
-            "--search",
-            "000",
-            "--yes",
-            "--endpoints",
-            ",".join(cluster.endpoints.values()),
-        )
-        cancel = await asyncio.create_subprocess_exec(
-            *PROGRAM, *arguments, env=environment(), stdout=subprocess.DEVNULL
-        )
+        endpoints = ",".join(cluster.endpoints.values())
+        cancel = [*PROGRAM, "command", "cancel", "--search", "000", "--yes", "--endpoints", endpoints]
 
         async def first_cancelled():
             return [each async for each in client.commands(state="cancelled", limit=1)] or None
 
-        try:
-            await until(first_cancelled, within_s=60, what="a cancelled command")
-        finally:
-            with suppress(ProcessLookupError):
-                cancel.kill()
-            await cancel.wait()
+        with started(cancel, env=environment(), stdout=subprocess.DEVNULL):
+            await eventually_async(first_cancelled, within_s=60, what="a cancelled command")
         cluster.kill(old)
         await run("resource resume ledger")
         await run("wait --for command=right:succeeded --timeout 120s")

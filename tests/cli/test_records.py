@@ -26,6 +26,7 @@ from fencepost.cli.commands.records.manage import CURSORS_NAMED_MAX
 from fencepost.cli.input_files import RECORD_CHARACTERS_MAX
 from fencepost.testing import Cluster
 
+from ..processes import PIPES, kill_async, start_process_async
 from ..transport.certificates import Pki
 from ..waiting import eventually_async
 from .main_helpers import examples_of
@@ -72,16 +73,14 @@ class Shell:
 
     @asynccontextmanager
     async def process(self, line: str, stdout: int = subprocess.PIPE):
-        pipes = {"stdin": subprocess.PIPE, "stdout": stdout, "stderr": subprocess.PIPE}
+        pipes = PIPES | {"stdout": stdout}
         words = shlex.split(line)
-        process = await asyncio.create_subprocess_exec(*PROGRAM, *words, env=environment(**self.variables), **pipes)
+        process = await start_process_async([*PROGRAM, *words], env=environment(**self.variables), **pipes)
         try:
             async with asyncio.timeout(60):
                 yield process
         finally:
-            if process.returncode is None:
-                process.kill()
-            await process.communicate()
+            await kill_async(process)
 
 
 @asynccontextmanager

@@ -4,7 +4,6 @@ import asyncio
 import os
 import pty
 import shlex
-import subprocess
 import uuid
 from dataclasses import dataclass
 from decimal import Decimal
@@ -20,6 +19,7 @@ from tests.embedded.support import counting
 from tests.server.elections import patient_leaders
 from tests.strategies import exact, json_texts
 
+from ..processes import run_process
 from .running import PROGRAM, environment, run
 
 __all__ = ["patient_leaders"]
@@ -117,7 +117,7 @@ def test_submit_at_a_terminal_asks_before_committing_an_unknown_resource_or_effe
     words = ["--endpoints", endpoint, "submit", "mirror", "ehco", "--id", answer, "--wait", "committed"]
     try:
         os.write(ours, f"{answer}\n".encode())
-        done = subprocess.run([*PROGRAM, *words], stdin=theirs, stderr=theirs, env=environment(), timeout=60)
+        done = run_process([*PROGRAM, *words], stdin=theirs, stderr=theirs, env=environment(), exits=None)
     finally:
         os.close(ours)
         os.close(theirs)

@@ -12,6 +12,7 @@ import pytest
 from fencepost.jepsen.rigs.nodes import LocalCluster
 from tests.waiting import eventually_async
 
+from ..processes import run_process_async
 from .running import PROGRAM, environment
 
 DELIVERIES = """\
@@ -27,15 +28,9 @@ COPIES = 10
 
 async def submit(cluster: LocalCluster, source: Path) -> dict[str, Any]:
     """One `fencepost submit` of the whole file, as a person types it in the cluster's folder."""
-    process = await asyncio.create_subprocess_exec(
-        *PROGRAM, "submit", "deliveries", "store", "--bulk", f"@{source}", "--id-field", "delivery",
-        "--lane-field", "payload.repository.full_name", "-o", "json", "-q",
-        cwd=cluster.folder, env=environment(), stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.PIPE,
-    )  # fmt: skip
-    stdout, stderr = await process.communicate()
-    assert process.returncode == 0, stdout + stderr
-    body: dict[str, Any] = json.loads(stdout)
-    return body
+    words = ["submit", "deliveries", "store", "--bulk", f"@{source}", "--id-field", "delivery", "-o", "json", "-q"]
+    command = [*PROGRAM, *words, "--lane-field", "payload.repository.full_name"]
+    return json.loads((await run_process_async(command, cwd=cluster.folder, env=environment())).stdout)
 
 
 def stored(folder: Path) -> int:

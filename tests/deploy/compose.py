@@ -12,6 +12,7 @@ from pathlib import Path
 
 import yaml
 
+from ..processes import run_process, started
 from ..waiting import eventually
 from .files import JOIN_NETWORK, tool
 
@@ -62,8 +63,7 @@ class Compose:
         command = self._joined(self._inside(name, self.entry_point + self.services[name]["command"]))
         others = [line for line in Path("hosts").read_text().splitlines(True) if line.split()[1] != name]
         Path("hosts").write_text("".join([*others, f"10.0.0.{self.started} {name}\n"]))
-        self.nodes[name] = self.stack.enter_context(subprocess.Popen(command, stdin=subprocess.DEVNULL))
-        self.stack.callback(self.nodes[name].kill)
+        self.nodes[name] = self.stack.enter_context(started(command, stdin=subprocess.DEVNULL))
 
     def kill(self, name):
         node = self.nodes.pop(name)
@@ -75,7 +75,7 @@ class Compose:
         form, *check = self.services[name]["healthcheck"]["test"]
         assert form == "CMD"
         command = ["nsenter", "--target", str(self.nodes[name].pid), "--net", *self._inside(name, check)]
-        return subprocess.run(command, capture_output=True, check=False).returncode == 0
+        return run_process(command, exits=None).returncode == 0
 
     def _joined(self, command):
         self.started += 1

@@ -2,11 +2,11 @@
 
 import json
 import shutil
-import subprocess
 
 import pytest
 import yaml
 
+from ..processes import run_process
 from ..project.tree import ROOT
 
 DEPLOY = ROOT / "deploy"
@@ -37,6 +37,5 @@ def tool(name, *arguments, **options):
     """The output of a program that must succeed."""
     if not shutil.which(name, path=options.get("env", {}).get("PATH")):
         pytest.skip(f"{name} is not installed")
-    ran = subprocess.run([name, *arguments], capture_output=True, text=True, check=False, **options)
-    assert ran.returncode == 0, ran.stdout + ran.stderr
+    ran = run_process([name, *arguments], **options)
     return ran.stdout + ran.stderr

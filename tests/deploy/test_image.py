@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from ..cli.running import environment
+from ..processes import start_process
 from ..waiting import eventually
 from .compose import Compose
 from .files import DEPLOY, tool
@@ -68,7 +69,7 @@ def test_three_containers_store_each_row_once_through_a_failover_and_replace_a_n
         follow(found, compose)
         leader = json.loads(compose("run cli status -o json"))["leader"]["node"]
         words = "cli submit inbox store --bulk - --id-field delivery --window 4 --timeout 120s -o json"
-        with subprocess.Popen(compose.one_off(words.split()), stdin=subprocess.PIPE, stdout=subprocess.PIPE) as bulk:
+        with start_process(compose.one_off(words.split()), stdin=subprocess.PIPE, stdout=subprocess.PIPE) as bulk:
             bulk.stdin.writelines(lines[: half + 50])
             bulk.stdin.flush()
             eventually(lambda: len(stored()) >= half, within_s=120, what="half of the rows")

@@ -7,7 +7,6 @@ import re
 import shlex
 import shutil
 import ssl
-import subprocess
 import sys
 from contextlib import ExitStack
 from pathlib import Path
@@ -20,6 +19,7 @@ import pytest
 from ..cli.running import environment
 from ..end_to_end.support import LEDGER
 from ..own_network import in_own_network
+from ..processes import run_process, start_process, started
 from ..waiting import eventually
 from .files import DEPLOY, JOIN_NETWORK, UNIT, documents, tool
 
@@ -103,10 +103,9 @@ def start(host, number, env, stack, *, new=False):
     variables = env | {name: rooted(value) for name, value in host.variables.items()}
     if new:
         command = [*map(rooted, host.command), "--start-wait", "0s"]
-        refused = subprocess.run(command, env=variables, capture_output=True, text=True, timeout=60, check=False)
+        refused = run_process(command, env=variables, exits=None)
         assert (refused.returncode, "DIRECTORY_EMPTY" in refused.stderr) == (1, True), refused.stderr
-    node = stack.enter_context(subprocess.Popen([*WITH_HOSTS, *network, *map(rooted, host.command)], env=variables))
-    stack.callback(node.kill)
+    node = stack.enter_context(started([*WITH_HOSTS, *network, *map(rooted, host.command)], env=variables))
     if new:
         tool(*map(rooted, host.init), env=variables)
     return node, ["nsenter", "--target", str(node.pid), "--net", *map(rooted, host.health_check or ["true"])]
@@ -159,7 +158,7 @@ def roll_out(section, hosts, nodes, env, stack, is_ready):
             command = [each.replace("/etc/", f"{Path.cwd()}/{hosts[index].name}/etc/") for each in words[2:]]
             enter = "nsenter", "--target", str(nodes[index].pid), "--net", "--mount"
             with open("output", "w") as output:
-                return subprocess.run([*enter, *command], env=env, stdout=output, check=False).returncode
+                return run_process([*enter, *command], env=env, stdout=output, exits=None).returncode
         if verb == "delete":
             others = {0, 1, 2} - {index}
             assert all(nodes[each].poll() is None and is_ready(hosts[each]) for each in others), "the majority is gone"
@@ -177,7 +176,7 @@ def roll_out(section, hosts, nodes, env, stack, is_ready):
         """Returns the loop's status, and the calls of ``kubectl`` that failed."""
         failed = []
         script = f"{ASKING_KUBECTL}{functions}\n{line} >&2"
-        with subprocess.Popen(["bash", "-c", script], stdin=PIPE, stdout=PIPE, text=True) as shell:
+        with start_process(["bash", "-c", script], stdin=PIPE, stdout=PIPE, text=True) as shell:
             for request in shell.stdout:
                 if status := kubectl(*request.split()):
                     failed.append((request.partition(" -- ")[2].partition(" --")[0], status))

@@ -10,6 +10,7 @@ import pytest
 
 from ..cli.running import environment
 from ..own_network import in_own_network
+from ..processes import run_process, started
 from ..waiting import eventually
 from .files import JOIN_NETWORK, tool
 
@@ -29,23 +30,22 @@ class Machine:
         joining = JOIN_NETWORK.format(number=number, pid=os.getpid())
         setup = f"mount --bind hosts{number} /etc/hosts; ip address add {OTHER_NETWORK} dev lo; {joining}"
         command = ["unshare", "--mount", "--net", "sh", "-ec", setup, "sh", "sh", "-c", "echo; exec cat"]
-        holder = stack.enter_context(subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE))
+        holder = stack.enter_context(started(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE))
         assert holder.stdout.readline()
         self._inside = ["nsenter", "--target", str(holder.pid), "--mount", "--net", f"--wd={Path.cwd()}"]
 
     def start(self):
         command = [*self._inside, FENCEPOST, "node", "start", "--config", self.file]
         with self.log.open("w") as log:
-            self.node = self._stack.enter_context(subprocess.Popen(command, env=environment(), stderr=log))
-        self._stack.callback(self.node.kill)
+            self.node = self._stack.enter_context(started(command, env=environment(), stderr=log))
 
     def run(self, line):
         command = [*self._inside, FENCEPOST, *line.split()]
-        return subprocess.run(command, env=environment(), capture_output=True, text=True, check=False)
+        return run_process(command, env=environment(), exits=None)
 
     def accepts_on(self, host):
         command = [*self._inside, "bash", "-c", f"exec 3<>/dev/tcp/{host}/7101"]
-        return subprocess.run(command, capture_output=True, check=False).returncode == 0
+        return run_process(command, exits=None).returncode == 0
 
 
 def machines(stack, *flags):

@@ -2,7 +2,6 @@
 
 import configparser
 import shlex
-import subprocess
 import sys
 from contextlib import ExitStack
 from pathlib import Path
@@ -12,6 +11,7 @@ import pytest
 from fencepost.testing.cluster.local import free_peer_addresses
 
 from ..cli.running import environment
+from ..processes import run_process, started
 from ..project.tree import ROOT
 from ..servers.postgres import postgres, postgres_server
 from ..servers.program import memory_path
@@ -57,7 +57,7 @@ def sandbox():
 
 
 def test_a_sandboxed_node_relays_from_postgres_into_postgres(memory_path, postgres):
-    if subprocess.run(["sh", "-c", shlex.join([*OWN_MOUNTS, "true"])], capture_output=True, check=False).returncode:
+    if run_process(["sh", "-c", shlex.join([*OWN_MOUNTS, "true"])], exits=None).returncode:
         pytest.skip("cannot create a mount namespace")
     etc, state, home = memory_path / "etc", memory_path / "state", memory_path / "home/fencepost"
     home.mkdir(parents=True)
@@ -75,10 +75,7 @@ def test_a_sandboxed_node_relays_from_postgres_into_postgres(memory_path, postgr
         postgres.query("""CREATE TABLE entries (cents int);
             INSERT INTO fencepost_outbox (resource, effect, payload) VALUES ('ledger', 'credit', '{"cents": 7}')""")
         env["FENCEPOST_NODE_DATA_DIR"] = str(state / "n1")
-        node = stack.enter_context(
-            subprocess.Popen([*sandbox(), fencepost, "node", "start", "--config", config], env=env)
-        )
-        stack.callback(node.kill)
+        node = stack.enter_context(started([*sandbox(), fencepost, "node", "start", "--config", config], env=env))
         assert eventually(lambda: postgres.query("TABLE entries"), within_s=60, what="the effect") == [(7,)]
         node.terminate()
         assert node.wait(60) == 0

@@ -1,17 +1,17 @@
 """What a bad disk does to a file. Another process does it, because closing a file here would drop SQLite's locks."""
 
-import subprocess
+from ..processes import run_process
 
 PAGE = 4096
 
 
 def contents(path):
-    return subprocess.run(["cat", path], capture_output=True, check=True).stdout
+    return run_process(["cat", path], text=False).stdout
 
 
 def overwrite(path, offset, data):
     command = ["dd", f"of={path}", "bs=1", f"seek={offset}", "conv=notrunc"]
-    subprocess.run(command, input=data, capture_output=True, check=True)
+    run_process(command, input=data, text=False)
 
 
 def flip(path, offset, bit=0):

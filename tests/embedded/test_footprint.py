@@ -5,7 +5,6 @@ import gc
 import logging
 import os
 import signal
-import subprocess
 import sys
 import threading
 import warnings
@@ -17,6 +16,7 @@ import structlog
 
 from tests.waiting import eventually
 
+from ..processes import run_process
 from .support import Add, Mail, Post, counting, mailing
 
 pytestmark = pytest.mark.slow
@@ -77,7 +77,7 @@ def test_closed_nodes_leave_process_unchanged(tmp_path: Path) -> None:
 
 def loaded(program: str) -> set[str]:
     ending = "import sys; print(*sorted(sys.modules))"
-    done = subprocess.run([sys.executable, "-c", f"{program}\n{ending}"], capture_output=True, text=True, check=True)
+    done = run_process([sys.executable, "-c", f"{program}\n{ending}"])
     return set(done.stdout.split())
 
 

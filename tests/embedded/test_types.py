@@ -2,13 +2,14 @@
 
 import os
 import re
-import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
 from tests.project.tree import ROOT
+
+from ..processes import run_process
 
 PROGRAM = ROOT / "tests" / "embedded" / "embedding_program.py"
 WRONG = {
@@ -33,15 +34,10 @@ def check(tmp_path: Path, *files: Path) -> str:
         "[mypy-fencepost.*]\nfollow_imports = silent\n[mypy-msgpack.*,google_crc32c.*,asyncpg.*]\n"
         "ignore_missing_imports = True\n"
     )
-    done = subprocess.run(
-        [sys.executable, "-m", "mypy", "--config-file", "mypy.ini", "--cache-dir", str(ROOT / ".mypy_cache" / "users"),
-         *map(str, files)],
-        cwd=tmp_path,
-        env={key: value for key, value in os.environ.items() if key != "MYPYPATH"},
-        capture_output=True,
-        text=True,
-        check=False,
-    )  # fmt: skip
+    cache = ROOT / ".mypy_cache" / "users"
+    command = [sys.executable, "-m", "mypy", "--config-file", "mypy.ini", "--cache-dir", cache, *files]
+    environment = {key: value for key, value in os.environ.items() if key != "MYPYPATH"}
+    done = run_process(command, cwd=tmp_path, env=environment, exits=None)
     return done.stdout + done.stderr
 
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import subprocess
 import sys
 from collections.abc import Callable
 from typing import Any
@@ -9,6 +10,7 @@ from typing import Any
 from fencepost import ApplyContext
 from fencepost.testing import Cluster
 
+from ..processes import run_process_async
 from ..waiting import eventually_async
 
 
@@ -68,9 +70,4 @@ class Fleet(Cluster):
 
 async def cli(fleet: Cluster, *words: object, exits: int = 0) -> str:
     command = (sys.executable, "-m", "fencepost", "--endpoints", ",".join(fleet.endpoints), *map(str, words))
-    process = await asyncio.create_subprocess_exec(
-        *command, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.STDOUT
-    )
-    output = (await process.communicate())[0].decode()
-    assert process.returncode == exits, output
-    return output
+    return (await run_process_async(command, exits=exits, stderr=subprocess.STDOUT)).stdout

@@ -3,12 +3,12 @@
 The calling process is the operator's machine. It must be in a namespace of its own (``in_own_network``).
 """
 
-import asyncio
 import os
 import subprocess
 from contextlib import AsyncExitStack
 
 from ..cli.running import environment
+from ..processes import start_process_async
 
 HOSTS = {"n1": "alpha", "n2": "beta", "n3": "gamma"}
 ADDRESSES = {"n1": "10.77.0.1", "n2": "10.77.0.2", "n3": "10.77.0.3"}
@@ -72,7 +72,7 @@ class Machines(AsyncExitStack):
                 *command,
             )
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": stderr}
-        process = await asyncio.create_subprocess_exec(*command, cwd=self.folder, env=self.environment, **pipes)
+        process = await start_process_async(command, cwd=self.folder, env=self.environment, **pipes)
         self.push_async_callback(end, process)
         return process
 

@@ -2,11 +2,11 @@
 
 import asyncio
 import shutil
-import subprocess
 import sys
 
 import pytest
 
+from ..processes import run_process
 from ..project.tree import ROOT
 from ..waiting import eventually_async
 
@@ -17,16 +17,14 @@ ALARM = "needs_attention|histories_disagree|command_in_doubt"
 
 def install(tmp_path):
     """Install the previous release and return its directory. It uses this environment's dependencies."""
-    archive = shutil.which("git") and subprocess.run(
-        ["git", "archive", PREVIOUS_COMMIT], cwd=ROOT, capture_output=True, check=False
-    )
+    archive = shutil.which("git") and run_process(["git", "archive", PREVIOUS_COMMIT], cwd=ROOT, text=False, exits=None)
     if not archive or archive.returncode:
         pytest.skip(f"needs a git checkout with commit {PREVIOUS_COMMIT}")
     source, target = tmp_path / "source", tmp_path / "release"
     source.mkdir()
-    subprocess.run(["tar", "x"], input=archive.stdout, cwd=source, check=True)
+    run_process(["tar", "x"], input=archive.stdout, cwd=source, text=False)
     offline = ("--no-deps", "--no-index", "--no-build-isolation")
-    subprocess.run([sys.executable, "-m", "pip", "install", "-q", *offline, "--target", target, source], check=True)
+    run_process([sys.executable, "-m", "pip", "install", "-q", *offline, "--target", target, source])
     return target
 
 

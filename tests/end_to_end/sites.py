@@ -1,7 +1,7 @@
 """A shop's real database, its copy, and the processes of a living and a restored cluster."""
 
+import signal
 import sqlite3
-import subprocess
 import sys
 import threading
 from contextlib import ExitStack, closing, contextmanager
@@ -14,6 +14,7 @@ from fencepost.server.config.cluster_files import client_address
 from fencepost.testing.cluster.local import free_peer_addresses, node_command
 
 from ..cli.running import environment, run
+from ..processes import run_process, started
 from ..servers.postgres import pgbouncer
 from ..waiting import eventually
 
@@ -78,7 +79,7 @@ class Site:
 
     def start(self, *command, source, ledger=None, **more):
         variables = environment(SOURCE=source, LEDGER=ledger or source, **more)
-        return self.stack.enter_context(running(command, variables))
+        return self.stack.enter_context(started(command, env=variables, ending=signal.SIGTERM))
 
     def single(self, directory, node, source, ledger=None, **more):
         process = self.start(
@@ -137,22 +138,13 @@ class Site:
         if self.real.startswith("sqlite"):
             sql(self.real, "VACUUM INTO 'copy.db'")
         else:
-            dump = subprocess.run(["pg_dump", self.real], capture_output=True, check=True).stdout
-            subprocess.run(["psql", "-q", self.copy], input=dump, capture_output=True, check=True)
+            dump = run_process(["pg_dump", self.real], text=False).stdout
+            run_process(["psql", "-q", self.copy], input=dump, text=False)
         assert run("snapshot", "restore", "backup", "drill", "--drill", *options).exit_code == 0
 
     def claims(self, url):
         fence = "fencepost_fence" if url.startswith("sqlite") else "fencepost.fence"
         return [sql(url, f"SELECT incarnation, term FROM {table}") for table in ("fencepost_source", fence)]
-
-
-@contextmanager
-def running(command, variables):
-    with subprocess.Popen(command, env=variables) as process:
-        try:
-            yield process
-        finally:
-            process.terminate()
 
 
 def stop(process):

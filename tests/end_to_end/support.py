@@ -32,6 +32,7 @@ from fencepost.testing.cluster.logs import committed_entries
 
 from ..cli.running import environment, run
 from ..ledger import sqlite_ledger
+from ..processes import start_process_async
 from ..waiting import eventually_async
 
 NODES = ("n1", "n2", "n3")
@@ -245,9 +246,8 @@ async def fencepost(*arguments: str, cwd: Path | None = None, within_s: float = 
 async def start_fencepost(
     *arguments: str, cwd: Path | None = None, stdin: int = asyncio.subprocess.DEVNULL
 ) -> asyncio.subprocess.Process:
-    return await asyncio.create_subprocess_exec(
-        *node_command(),
-        *arguments,
+    return await start_process_async(
+        [*node_command(), *arguments],
         cwd=cwd,
         env=environment(),
         stdin=stdin,

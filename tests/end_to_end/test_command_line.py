@@ -8,8 +8,7 @@ import asyncio
 import json
 import signal
 import sqlite3
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, closing, suppress
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -17,6 +16,7 @@ import pytest
 from fencepost.testing.cluster.local import free_peer_addresses, node_command
 
 from ..cli.running import environment
+from ..processes import start_process_async
 from ..waiting import eventually_async
 from .support import NODES, fencepost, start_fencepost
 
@@ -37,24 +37,9 @@ SUBMIT = ("submit", "deliveries", "store", "--bulk", "--id-field", "delivery", "
 LANE = ("--lane-field", "payload.repository.full_name")
 
 
-@asynccontextmanager
-async def _shells(folder: Path) -> AsyncIterator[dict[str, asyncio.subprocess.Process]]:
-    """Yield a dict for the nodes' processes, and kill them all at the end."""
-    processes: dict[str, asyncio.subprocess.Process] = {}
-    try:
-        yield processes
-    finally:
-        for process in processes.values():
-            with suppress(ProcessLookupError):
-                process.kill()
-            await process.wait()
-
-
 async def _start(processes: dict[str, asyncio.subprocess.Process], folder: Path, node: str) -> None:
-    with (folder / f"{node}.log").open("ab") as log:
-        processes[node] = await asyncio.create_subprocess_exec(
-            *node_command(), "node", "start", "--config", f"{node}.toml", cwd=folder, env=environment(), stderr=log
-        )
+    command = [*node_command(), "node", "start", "--config", f"{node}.toml"]
+    processes[node] = await start_process_async(command, cwd=folder, env=environment(), log=folder / f"{node}.log")
 
 
 async def _leader(folder: Path) -> str:
@@ -94,58 +79,58 @@ async def test_bulk_submission_of_webhooks_survives_three_killed_leaders(tmp_pat
         checked = await fencepost("node", "check-config", f"{node}.toml", cwd=folder)
         assert checked.code == 0, checked.stderr
 
-    async with _shells(folder) as processes:
-        for node in NODES:
-            await _start(processes, folder, node)
-        ready = await fencepost("wait", "--for", "ready", cwd=folder)
-        assert ready.code == 0, ready.stderr
+    processes = {}
+    for node in NODES:
+        await _start(processes, folder, node)
+    ready = await fencepost("wait", "--for", "ready", cwd=folder)
+    assert ready.code == 0, ready.stderr
 
-        bulk = await start_fencepost(*SUBMIT, *LANE, "-", cwd=folder, stdin=asyncio.subprocess.PIPE)
-        assert bulk.stdin is not None
-        assert bulk.stdout is not None
-        assert bulk.stderr is not None
-        output = asyncio.gather(bulk.stdout.read(), bulk.stderr.read())
-        # The file is fed in quarters, so that each kill interrupts a running submission.
-        size = len(lines) // 4 + 1
-        quarters = [lines[at : at + size] for at in range(0, len(lines), size)]
-        assert len(quarters) == 4
-        dead = ""
-        for number, quarter in enumerate(quarters):
-            bulk.stdin.write(b"".join(quarter))
-            await bulk.stdin.drain()
-            if dead:
-                # Restart the killed node only once there is a new leader, so that it is not simply re-elected.
-                ready = await fencepost("wait", "--for", "ready", cwd=folder)
-                assert ready.code == 0, ready.stderr
-                await _start(processes, folder, dead)
-            if number == 3:
-                break
-            dead = await _leader(folder)
-            enough = len({row["delivery"] for row in rows[: (number + 1) * size]}) - WINDOW
+    bulk = await start_fencepost(*SUBMIT, *LANE, "-", cwd=folder, stdin=asyncio.subprocess.PIPE)
+    assert bulk.stdin is not None
+    assert bulk.stdout is not None
+    assert bulk.stderr is not None
+    output = asyncio.gather(bulk.stdout.read(), bulk.stderr.read())
+    # The file is fed in quarters, so that each kill interrupts a running submission.
+    size = len(lines) // 4 + 1
+    quarters = [lines[at : at + size] for at in range(0, len(lines), size)]
+    assert len(quarters) == 4
+    dead = ""
+    for number, quarter in enumerate(quarters):
+        bulk.stdin.write(b"".join(quarter))
+        await bulk.stdin.drain()
+        if dead:
+            # Restart the killed node only once there is a new leader, so that it is not simply re-elected.
+            ready = await fencepost("wait", "--for", "ready", cwd=folder)
+            assert ready.code == 0, ready.stderr
+            await _start(processes, folder, dead)
+        if number == 3:
+            break
+        dead = await _leader(folder)
+        enough = len({row["delivery"] for row in rows[: (number + 1) * size]}) - WINDOW
 
-            async def most_are_stored(enough: int = enough) -> bool:
-                return _stored(folder) >= enough
+        async def most_are_stored(enough: int = enough) -> bool:
+            return _stored(folder) >= enough
 
-            await eventually_async(most_are_stored, within_s=60, what=f"{enough} deliveries stored")
-            processes[dead].send_signal(signal.SIGKILL)
-            await processes[dead].wait()
-        bulk.stdin.close()
-        stdout, stderr = await output
-        assert await bulk.wait() == 0, stderr
-        summary = json.loads(stdout)
-        # The submitter switched to another node after each kill.
-        assert summary["reroutes"] >= 3
-        assert summary["longest_reroute_s"] > 0
-        assert summary["lines"] == summary["done"] + summary["replayed"] == len(rows)
+        await eventually_async(most_are_stored, within_s=60, what=f"{enough} deliveries stored")
+        processes[dead].send_signal(signal.SIGKILL)
+        await processes[dead].wait()
+    bulk.stdin.close()
+    stdout, stderr = await output
+    assert await bulk.wait() == 0, stderr
+    summary = json.loads(stdout)
+    # The submitter switched to another node after each kill.
+    assert summary["reroutes"] >= 3
+    assert summary["longest_reroute_s"] > 0
+    assert summary["lines"] == summary["done"] + summary["replayed"] == len(rows)
 
-        again = await fencepost(*SUBMIT, *LANE, f"@{source}", cwd=folder)
-        assert again.code == 0, again.stderr
-        assert (again.document()["done"], again.document()["replayed"]) == (0, len(rows))
-        # The node killed last may still be starting, and a signal during startup gives a nonzero exit code.
-        await eventually_async(lambda: _all_are_up(folder), within_s=60, what="three nodes that answer")
-        for node in NODES:
-            processes[node].send_signal(signal.SIGTERM)
-            assert await processes[node].wait() == 0
+    again = await fencepost(*SUBMIT, *LANE, f"@{source}", cwd=folder)
+    assert again.code == 0, again.stderr
+    assert (again.document()["done"], again.document()["replayed"]) == (0, len(rows))
+    # The node killed last may still be starting, and a signal during startup gives a nonzero exit code.
+    await eventually_async(lambda: _all_are_up(folder), within_s=60, what="three nodes that answer")
+    for node in NODES:
+        processes[node].send_signal(signal.SIGTERM)
+        assert await processes[node].wait() == 0
 
     expected: dict[str, list[str]] = {}
     for row in rows:

@@ -2,9 +2,8 @@
 
 import os
 import signal
-import subprocess
 import sys
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -12,6 +11,7 @@ import pytest
 from fencepost import Node, Outbox
 from fencepost.testing.cluster.local import free_peer_addresses
 
+from ..processes import started
 from ..waiting import eventually
 
 pytestmark = pytest.mark.endure
@@ -87,15 +87,10 @@ def address(tmp_path, monkeypatch):
         yield os.environ["ADDRESS"]
 
 
-@contextmanager
 def running(program, *words):
     Path("app.py").write_text(APP + program)
     Path("log").touch()
-    with subprocess.Popen([sys.executable, *words]) as process:
-        try:
-            yield process
-        finally:
-            process.terminate()
+    return started([sys.executable, *words], ending=signal.SIGTERM)
 
 
 def logged(text):

@@ -2,7 +2,6 @@
 
 import os
 import sqlite3
-import subprocess
 from pathlib import Path
 
 import psycopg
@@ -12,6 +11,7 @@ from fencepost.server.config.cluster_files import client_address
 from fencepost.testing.cluster.local import node_command
 
 from ..cli.running import environment, run, run_json
+from ..processes import run_process
 from ..servers.postgres import postgres, postgres_server  # noqa: F401 - fixtures
 from ..waiting import eventually
 from .sites import define, sql, stop, write_node
@@ -96,9 +96,7 @@ def test_workers_of_the_living_cluster_are_refused(site):
         service = "--service", f"http://{site.addresses[worker]}"
         variables = environment(SOURCE=url, LEDGER=url)
         with open(f"{directory}-definitions.toml", "w") as file:
-            subprocess.run(
-                [*node_command(), "definitions", "shop:outbox", *service], env=variables, stdout=file, check=True
-            )
+            run_process([*node_command(), "definitions", "shop:outbox", *service], env=variables, stdout=file)
         process = site.start(*write_node(site, "n1", directory, address, {}), source=url)
         site.ok(address, "wait", "--for", "leader")
         return process

@@ -8,6 +8,7 @@ import sys
 import httpx
 import pytest
 
+from ..processes import run_process_async, start_process_async
 from .support import FAST, endpoints
 
 pytestmark = [pytest.mark.slow, pytest.mark.servers]
@@ -64,8 +65,7 @@ async def environment(make_cluster):
 
 
 async def test_parent_and_child_get_their_own_answers_on_an_inherited_loop(environment):
-    program = await asyncio.create_subprocess_exec(sys.executable, "-c", SHARED_LOOP, env=environment)
-    assert await program.wait() == 0
+    await run_process_async([sys.executable, "-c", SHARED_LOOP], env=environment)
 
 
 @pytest.mark.endure
@@ -75,8 +75,11 @@ async def test_preloaded_gunicorn_workers_get_their_own_answers(environment, tmp
     with socket.create_server(("127.0.0.1", 0)) as listener:
         url, descriptor = f"http://127.0.0.1:{listener.getsockname()[1]}", listener.fileno()
         arguments = f"-m gunicorn --preload --workers 2 --threads 4 --bind fd://{descriptor} web:app".split()
-        server = await asyncio.create_subprocess_exec(
-            sys.executable, *arguments, cwd=tmp_path, env={**environment, "HOME": str(tmp_path)}, pass_fds=[descriptor]
+        server = await start_process_async(
+            [sys.executable, *arguments],
+            cwd=tmp_path,
+            env={**environment, "HOME": str(tmp_path)},
+            pass_fds=[descriptor],
         )
     workers, sent = set(), 0
     try:

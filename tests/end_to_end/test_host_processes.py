@@ -3,7 +3,6 @@
 import asyncio
 import os
 import socket
-import subprocess
 import sys
 from contextlib import ExitStack
 
@@ -13,6 +12,7 @@ import pytest
 from fencepost import Command
 from fencepost.testing.cluster.local import free_peer_addresses, node_command
 
+from ..processes import run_process, start_process
 from ..waiting import eventually_async
 from .support import FAST, endpoints
 
@@ -201,8 +201,7 @@ def addresses():
 
 def run_python(program, folder, **environment):
     command = [sys.executable, "-c", program]
-    done = subprocess.run(command, cwd=folder, env=os.environ | environment, capture_output=True, text=True, timeout=90)
-    assert done.returncode == 0, done.stderr
+    run_process(command, cwd=folder, env=os.environ | environment)
 
 
 def test_a_forked_child_shares_neither_directory_nor_sockets_nor_signals(tmp_path, addresses):
@@ -258,7 +257,7 @@ async def test_a_node_waits_for_a_secret_and_can_be_stopped_meanwhile(make_clust
     cluster = make_cluster(nodes=["n1"], definitions=FAST + NEEDS_A_SECRET % addresses[0])
     command = [*node_command(), "node", "start", "--config", str(cluster.folder / "n1.toml"), "--start-wait"]
     for wait, exit_code in (("0s", 2), ("1ms", 1)):
-        done = subprocess.run([*command, wait], capture_output=True, text=True, timeout=60)
+        done = run_process([*command, wait], exits=None)
         assert (done.returncode, "cannot read the file" in done.stderr) == (exit_code, True)
 
     cluster.start()
@@ -277,14 +276,12 @@ def test_a_site_that_embeds_a_node_survives_a_reload_of_gunicorn(tmp_path, addre
     with socket.create_server(("127.0.0.1", 0)) as listener, (tmp_path / "log").open("w") as log:
         url, descriptor = f"http://127.0.0.1:{listener.getsockname()[1]}", listener.fileno()
         words = f"-m gunicorn -k uvicorn.workers.UvicornWorker --bind fd://{descriptor} shop:app".split()
-        server = subprocess.Popen(
+        server = start_process(
             [sys.executable, *words], cwd=tmp_path, env=environment, pass_fds=[descriptor], stderr=log
         )
-    try:
-        old, new = (httpx.get(url + path, timeout=60, trust_env=False).json() for path in ("/slow", "/"))
-    finally:
-        server.terminate()
-        server.wait()
+    old, new = (httpx.get(url + path, timeout=60, trust_env=False).json() for path in ("/slow", "/"))
+    server.terminate()
+    server.wait()
     assert old[0] != new[0]
     assert (old[1], new[1]) == (1, 2)
 

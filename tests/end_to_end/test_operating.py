@@ -2,7 +2,6 @@
 
 import asyncio
 import shutil
-import subprocess
 
 import pytest
 
@@ -12,6 +11,7 @@ from fencepost.outbox.state.codec import Command
 from fencepost.server.config.cluster_files import client_address
 from fencepost.testing.cluster.local import free_peer_addresses, node_command
 
+from ..processes import run_process_async
 from ..waiting import eventually_async
 from .operator_shell import HANDLER, shell
 from .support import LEDGER, credit, fencepost, status_of, steady
@@ -90,9 +90,7 @@ async def test_cli_waits_for_a_node_to_catch_up_and_finds_the_leader_from_one_en
 @pytest.mark.endure
 @pytest.mark.skipif(not shutil.which("faketime"), reason="faketime is not installed")
 async def test_status_names_the_node_with_the_wrong_clock(make_cluster):
-    found = await asyncio.to_thread(
-        subprocess.check_output, ["faketime", "-m", "now", "printenv", "LD_PRELOAD"], text=True
-    )
+    found = (await run_process_async(["faketime", "-m", "now", "printenv", "LD_PRELOAD"])).stdout
     ahead = ("env", f"LD_PRELOAD={found.strip()}", "FAKETIME=+40d", "DONT_FAKE_MONOTONIC=1", *node_command())
     cluster = make_cluster(**steady(""))
     cluster.commands["n3"] = ahead

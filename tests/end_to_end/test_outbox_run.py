@@ -1,7 +1,6 @@
 """A short version of `make outbox`: it passes on real processes and resources, and fails with a planted fault."""
 
 import json
-import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -15,6 +14,7 @@ from fencepost.jepsen.rigs.cluster.preludes import NO_DEDUPE, NO_FENCE, NO_LANES
 from fencepost.jepsen.rigs.cluster.run import Settings, run
 
 from ..cli.running import environment
+from ..processes import run_process
 from ..servers.program import require, shared_folder
 
 pytestmark = [pytest.mark.servers, pytest.mark.endure]
@@ -63,17 +63,14 @@ async def test_run_detects_a_fault_planted_in_the_nodes(folder: Path, monkeypatc
 
 def test_run_writes_a_report_and_keeps_its_folder_on_request(folder: Path) -> None:
     report, kept = folder / "report.json", folder / "kept"
-    made = subprocess.run(
+    run_process(
         [
             *(sys.executable, "-P", "-m", "fencepost.jepsen.rigs.cluster", "run", "--commands", "300", "--rate", "0"),
             *("--seed", "4", "--out", str(report), "--folder", str(kept)),
         ],
         env=environment(),
-        capture_output=True,
-        text=True,
         timeout=300,
     )
-    assert made.returncode == 0, made.stdout + made.stderr
     found = json.loads(report.read_text())
     assert (found["commands"], found["violations"], found["holds"]) == (300, 0, True)
     assert (kept / "cluster" / "file.db").exists()

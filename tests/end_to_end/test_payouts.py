@@ -12,7 +12,7 @@ import signal
 import threading
 from collections import Counter
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -21,6 +21,7 @@ import pytest
 
 from fencepost.jepsen.rigs.nodes import LocalCluster
 
+from ..processes import kill_async
 from ..servers.postgres import PostgresServer, postgres, postgres_server  # noqa: F401 - fixtures
 from ..servers.scripted import scripted  # noqa: F401 - a fixture
 from ..waiting import eventually_async
@@ -202,9 +203,7 @@ class Office:
         try:
             yield process
         finally:
-            with suppress(ProcessLookupError):
-                process.kill()
-            await process.communicate()
+            await kill_async(process)
 
     async def submit(self, name: str, *options: str) -> dict[str, Any]:
         async with self.running(name, *options) as process:

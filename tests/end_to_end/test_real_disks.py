@@ -26,6 +26,7 @@ from fencepost.storage.log.store import FileLogStore
 from fencepost.storage.reader import read_log
 
 from ..cli.running import PROGRAM, environment
+from ..processes import run_process, start_process_async
 from ..storage.world import entries
 from .support import Load, audit, credit, endless, unfinished
 
@@ -50,14 +51,14 @@ class Mounts:
     def mount(self, place: Path, *arguments: str) -> None:
         """Skips the test if mounting is not permitted."""
         place.mkdir(parents=True, exist_ok=True)
-        made = subprocess.run(["mount", *arguments, os.fspath(place)], capture_output=True, text=True, check=False)
+        made = run_process(["mount", *arguments, os.fspath(place)], exits=None)
         if made.returncode:
             pytest.skip(f"no file system can be mounted here (it takes root): {made.stderr.strip()}")
         self._made.append(place)
 
     def unmount(self, place: Path) -> None:
         self._made.remove(place)
-        subprocess.run(["umount", os.fspath(place)], check=True)
+        run_process(["umount", os.fspath(place)])
 
     def unmount_all(self) -> None:
         for place in reversed(list(self._made)):
@@ -87,8 +88,8 @@ async def injected(process: int, *faults: str) -> AsyncIterator[None]:
     chosen = [part for fault in faults for part in ("-e", f"inject={fault}")]
     calls = ",".join(fault.partition(":")[0] for fault in faults)
     command = [strace(), "-f", "-p", str(process), "-e", f"trace={calls}", *chosen]
-    tracer = await asyncio.create_subprocess_exec(
-        *command, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE
+    tracer = await start_process_async(
+        command, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE
     )
     assert tracer.stderr is not None
     drained = None
@@ -196,18 +197,13 @@ def test_log_recovers_after_a_kill_during_a_system_call(call: str, tmp_path: Pat
             *(*PROGRAM, "debug", "storage-workload", os.fspath(folder), "--seed", "3", "--thread"),
         ]
         with acks.open("wb") as lines:
-            code = subprocess.run(command, stdout=lines, env=environment(), check=False).returncode
+            code = run_process(command, stdout=lines, env=environment(), exits=None).returncode
         # strace exits with the status of the traced process.
         assert code in (0, -signal.SIGKILL, 128 + signal.SIGKILL), code
         killed += code != 0
-        judged = subprocess.run(
-            [*PROGRAM, "debug", "storage-recover", os.fspath(folder), "--acks", os.fspath(acks)],
-            env=environment(),
-            capture_output=True,
-            text=True,
-            check=False,
+        run_process(
+            [*PROGRAM, "debug", "storage-recover", os.fspath(folder), "--acks", os.fspath(acks)], env=environment()
         )
-        assert judged.returncode == 0, (nth, judged.stdout, judged.stderr)
         if code == 0:
             break
     # strace counts system calls per thread, so a run that is to be killed at a late call may finish unharmed.
@@ -277,7 +273,7 @@ def test_a_failed_sync_fails_the_store_although_a_second_sync_would_succeed(moun
         file.truncate(64 << 20)
     # No journal, because a journal failure would stop the file system before the data failure is seen.
     command = ["mkfs.ext4", "-q", "-O", "^has_journal", "-E", "lazy_itable_init=0", os.fspath(image)]
-    subprocess.run(command, check=True, capture_output=True)
+    run_process(command)
     # With dioread_nolock, recent kernels answer reads of the lost pages with EIO until the next mount.
     mounts.mount(place, "-o", "loop,errors=continue,nodioread_nolock", os.fspath(image))
     directory, store, failures = open_store(place)

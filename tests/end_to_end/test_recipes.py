@@ -16,6 +16,7 @@ from fencepost import Node, NotFound, Outbox, SyncClient
 from fencepost.server.config.cluster_files import HTTP_PORT_OFFSET, client_address
 from fencepost.testing.cluster.local import free_peer_addresses
 
+from ..processes import run_process, started
 from ..project.documents import blocks
 from ..project.tree import ROOT
 from ..waiting import eventually
@@ -135,7 +136,7 @@ class Site:
         """Only Django's recipe has a migration, so each of the others must create fencepost's tables itself."""
         is_django = framework.startswith("Django")
         if is_django:
-            subprocess.run(["django-admin", "startproject", "mysite", "."], check=True)
+            run_process(["django-admin", "startproject", "mysite", "."])
             append("mysite/settings.py", "INSTALLED_APPS += ['fencepost.django', 'mysite']\n")
             append("mysite/urls.py", "import mail\n")
         start = self.on_free_ports(DJANGO_START if is_django else FLASK_START)
@@ -149,9 +150,9 @@ class Site:
         for name, text in (files[framework] | PROGRAMS | {"tasks.py": tasks, "mail.py": mail}).items():
             append(name, text)
         if is_django:
-            subprocess.run(["python", "manage.py", "migrate", "fencepost"], check=True)
+            run_process(["python", "manage.py", "migrate", "fencepost"])
         if framework == "Flask":
-            subprocess.run(["flask", "routes"], check=True)
+            run_process(["flask", "routes"])
         assert not Path("data").exists(), "a command that serves nothing has started a node"
 
     @contextmanager
@@ -159,13 +160,9 @@ class Site:
         words = shlex.split(command.replace("8000", self.web.rpartition(":")[2]))
         # A shell's background job ignores SIGINT, and a child would inherit that. It does not inherit a handler.
         earlier = signal.signal(signal.SIGINT, signal.default_int_handler)
-        with subprocess.Popen(words, stdin=subprocess.DEVNULL, start_new_session=True) as server:
+        with started(words, stdin=subprocess.DEVNULL, start_new_session=True) as server:
             signal.signal(signal.SIGINT, earlier)
-            try:
-                yield server
-            finally:
-                with suppress(ProcessLookupError):
-                    os.killpg(server.pid, signal.SIGKILL)
+            yield server
 
     def is_ready(self):
         return status_of(f"{client_address(self.node, HTTP_PORT_OFFSET)}/readyz") == 200
@@ -239,7 +236,7 @@ def test_each_recipe_runs_the_module_of_the_page_on_a_new_database(site, monkeyp
     site.write(framework, tasks=FILES["tasks.py"], mail="")
     with site.served(command), SyncClient([client_address(site.node)]) as client:
         eventually(site.is_ready, within_s=90, what="the node")
-        subprocess.run(["python", "-c", ENQUEUE], check=True)
+        run_process(["python", "-c", ENQUEUE])
         eventually(lambda: result_of(client, "january") == "credited 500", within_s=60, what="the result")
 
 
@@ -363,6 +360,6 @@ def test_of_the_commands_of_flask_only_the_applications_own_start_a_node(site, w
     append("mail.py", "")
     append("app.py", FLASK.format(start=site.on_free_ports(FLASK_START)))
     append("app.py", COMMANDS)
-    done = subprocess.run(["flask", *words.split()], capture_output=True, text=True, check=bool(words))
+    done = run_process(["flask", *words.split()], exits=0 if bool(words) else None)
     assert "Traceback" not in done.stderr
     assert Path("data").exists() == starts

@@ -3,9 +3,8 @@
 import os
 import signal
 import sqlite3
-import subprocess
 import sys
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing
 
 import pytest
 
@@ -13,6 +12,7 @@ from fencepost.server.config.cluster_files import client_address
 from fencepost.testing.cluster.local import free_peer_addresses, node_command
 
 from ..cli.running import run, run_json
+from ..processes import run_process, started
 from ..waiting import eventually
 
 pytestmark = pytest.mark.slow
@@ -49,13 +49,8 @@ def addresses(tmp_path, monkeypatch):
         yield found
 
 
-@contextmanager
 def running(*command):
-    with subprocess.Popen(command) as process:
-        try:
-            yield process
-        finally:
-            process.terminate()
+    return started(command, ending=signal.SIGTERM)
 
 
 def sql(statement):
@@ -99,7 +94,7 @@ def test_commands_and_fences_outlive_a_killed_worker_and_the_move_to_three_nodes
 
     with open("resources.toml", "w") as file:
         service = "--service", f"http://{addresses['worker']}"
-        subprocess.run([*node_command(), "definitions", "shop:outbox", *service], stdout=file, check=True)
+        run_process([*node_command(), "definitions", "shop:outbox", *service], stdout=file)
     nodes = ",".join(f"{name}={addresses[name]}" for name in ("n1", "n2", "n3"))
     init = "cluster", "init", "--grow", "data", "--definitions", "resources.toml", "--out", "."
     assert "must name n1" in run(*init, "--nodes", f"n2={addresses['n2']}").stderr
@@ -129,7 +124,7 @@ def test_commands_and_fences_outlive_a_killed_worker_and_the_move_to_three_nodes
 
 def test_definitions_and_dev_ignore_a_start_in_the_module_that_they_load(tmp_path, addresses):
     (tmp_path / "shop.py").write_text(SHOP + "start()\n")
-    subprocess.run([*node_command(), "definitions", "shop:outbox", "--service", "http://127.0.0.1:1"], check=True)
+    run_process([*node_command(), "definitions", "shop:outbox", "--service", "http://127.0.0.1:1"])
     assert not (tmp_path / "data").exists()
     with running(*node_command(), "dev", "shop:outbox", "--address", addresses["n1"], "--data-dir", "data"):
         ok("wait", "--for", "ready", "--endpoints", client_address(addresses["n1"]))

@@ -17,6 +17,7 @@ from fencepost.testing.cluster.local import free_peer_addresses, node_command
 
 from ..cli.running import run
 from ..deploy.files import tool
+from ..processes import start_process, start_process_async
 from ..waiting import eventually, eventually_async
 from .releases import ALARM, PREVIOUS_VERSION, SNAPSHOTS, as_previous, digests_agree, install, lead
 from .support import CAMPAIGNS_FIRST, LEDGER, STEADY, audit, command, on_every_node, unfinished
@@ -166,8 +167,8 @@ async def test_rolling_upgrade_can_be_reverted_until_the_level_is_raised(make_cl
     token = ""
     if level > 1:
         token = json.loads(await command(cluster, "token create shop --role submit --role scope -o json"))["token"]
-    client = await asyncio.create_subprocess_exec(
-        *(sys.executable, "-P", "-c", CLIENT, PREVIOUS_VERSION, *cluster.endpoints.values()),
+    client = await start_process_async(
+        (sys.executable, "-P", "-c", CLIENT, PREVIOUS_VERSION, *cluster.endpoints.values()),
         cwd=cluster.folder,
         env={**os.environ, "PYTHONPATH": str(installed), "TOKEN": token},
         stdin=subprocess.PIPE,
@@ -215,10 +216,9 @@ def test_single_node_is_upgraded_and_goes_back_until_the_level_is_raised(tmp_pat
         version = PREVIOUS_VERSION if previous else __version__
         program = [sys.executable, "-P", "-c", SHOP, version, address, tables]
         env = os.environ | ({"PYTHONPATH": str(installed)} if previous else {})
-        with (tmp_path / "log").open("a") as log:
-            streams = {"stdin": subprocess.PIPE, "stdout": log, "stderr": log}
-            with subprocess.Popen(program, cwd=tmp_path, env=env, text=True, **streams) as process:
-                yield process.stdin
+        options = {"cwd": tmp_path, "env": env, "text": True, "stdin": subprocess.PIPE, "log": tmp_path / "log"}
+        with start_process(program, **options) as process:
+            yield process.stdin
         assert process.returncode == 0, (tmp_path / "log").read_text()
 
     def order(application, name):

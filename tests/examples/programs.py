@@ -4,14 +4,16 @@ import contextlib
 import importlib.util
 import os
 import re
+import signal
 import subprocess
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 from types import ModuleType
 
 from tests.project.free_ports import free_distance
 from tests.project.tree import ROOT, example_files
+
+from ..processes import run_process, started
 
 _PORT = re.compile(r"127\.0\.0\.1:(\d+)")
 
@@ -42,39 +44,20 @@ def environment() -> dict[str, str]:
     return {**os.environ, "PYTHONPATH": str(ROOT / "src"), "PYTHONWARNINGS": "error", "PYTHONUNBUFFERED": "1"}
 
 
-@contextlib.contextmanager
-def running(folder: Path) -> Iterator[Processes]:
-    processes = Processes(folder)
-    try:
-        yield processes
-    finally:
-        processes.end()
-
-
-class Processes:
+class Processes(contextlib.ExitStack):
     """Processes of one test, each with its output in a file."""
 
     def __init__(self, folder: Path) -> None:
+        super().__init__()
         self.folder = folder
         self.by_name: dict[str, subprocess.Popen[bytes]] = {}
 
     def start(self, name: str, *arguments: str) -> None:
-        with (self.folder / f"{name}.out").open("ab") as out:
-            self.by_name[name] = subprocess.Popen(
-                [sys.executable, *arguments], cwd=self.folder, env=environment(), stdout=out, stderr=out
-            )
+        options = {"cwd": self.folder, "env": environment(), "log": self.folder / f"{name}.out"}
+        self.by_name[name] = self.enter_context(started([sys.executable, *arguments], ending=signal.SIGTERM, **options))
 
     def run(self, *arguments: str) -> str:
-        done = subprocess.run(
-            [sys.executable, *arguments],
-            cwd=self.folder,
-            env=environment(),
-            capture_output=True,
-            text=True,
-            check=False,
-            timeout=120,
-        )
-        assert done.returncode == 0, f"{arguments}: {done.stdout}{done.stderr}"
+        done = run_process([sys.executable, *arguments], cwd=self.folder, env=environment())
         return done.stdout
 
     def kill(self, name: str) -> None:
@@ -84,13 +67,3 @@ class Processes:
 
     def said(self, name: str) -> str:
         return (self.folder / f"{name}.out").read_text(encoding="utf-8")
-
-    def end(self) -> None:
-        for process in self.by_name.values():
-            process.terminate()
-        for process in self.by_name.values():
-            try:
-                process.wait(20)
-            except subprocess.TimeoutExpired:
-                process.kill()
-                process.wait()

@@ -12,7 +12,7 @@ from fencepost.testing import Cluster, check_state_machine, enqueued, simulate
 from tests.project.tree import ROOT
 from tests.waiting import eventually_async
 
-from .programs import copied, module, running
+from .programs import Processes, copied, module
 
 BALANCE_AFTER = {"succeeded": 70, "in-doubt": 70, "dead": 70, "failed": 100, "cancelled": 100}
 
@@ -89,5 +89,5 @@ def test_declined_payout_is_refunded_until_a_redrive_pays_it(bank):
 @pytest.mark.endure
 def test_second_run_moves_no_money(tmp_path):
     lines = "30 cents to bob: receipt-1\n50 cents to closed-shop: declined\nada has 70 cents\n"
-    with running(copied("bank", tmp_path)) as processes:
+    with Processes(copied("bank", tmp_path)) as processes:
         assert [processes.run("run.py") for _ in range(2)] == [lines] * 2

@@ -10,7 +10,7 @@ import pytest
 
 from ..project.tree import ROOT, example_files
 from ..waiting import eventually
-from .programs import copied, running
+from .programs import Processes, copied
 from .shop import request
 
 APPLICATION = {path.name: text for path, text in example_files("billing") if path.name in ("billing.py", "payments.py")}
@@ -33,7 +33,7 @@ def test_no_name_is_in_a_string_twice_except_after_resource():
 @pytest.mark.endure
 def test_it_passes_mypy_strict(tmp_path, monkeypatch):
     monkeypatch.setenv("MYPYPATH", str(ROOT / "src"))
-    with running(copied("billing", tmp_path)) as processes:
+    with Processes(copied("billing", tmp_path)) as processes:
         processes.run("-m", "mypy", "--strict", "--cache-dir", str(ROOT / ".venv/mypy-billing"), *APPLICATION)
 
 
@@ -48,7 +48,7 @@ def test_one_command_runs_it_on_sqlite(tmp_path, monkeypatch):
         with suppress(OSError):
             return json.loads(request(address, "GET", path)[1])
 
-    with running(folder) as processes:
+    with Processes(folder) as processes:
         processes.start("run", "run.py")
         eventually(lambda: get(web, "/subscriptions/1") == [], within_s=60, what="the start")
         customer = json.dumps({"email": "ada@example.org", "card": "good"})

@@ -9,7 +9,7 @@ import pytest
 
 from tests.waiting import eventually
 
-from .programs import copied, module, running
+from .programs import Processes, copied, module
 
 
 def ticks(place: Path) -> int:
@@ -45,7 +45,7 @@ def test_check_detects_repeated_and_skipped_ticks(tmp_path: Path, monkeypatch: p
 def test_ticks_are_fired_once_while_leaders_are_killed(tmp_path: Path) -> None:
     place = copied("cron", tmp_path)
     names = ("n1", "n2", "n3")
-    with running(place) as processes:
+    with Processes(place) as processes:
         for name in names:
             processes.start(name, "cron.py", name)
 

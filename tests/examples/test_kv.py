@@ -11,7 +11,7 @@ from fencepost.testing import Cluster, check_state_machine, simulate
 from tests.project.tree import ROOT
 from tests.waiting import eventually_async
 
-from .programs import copied, module, running
+from .programs import Processes, copied, module
 
 
 def test_example_has_under_a_hundred_lines() -> None:
@@ -21,7 +21,7 @@ def test_example_has_under_a_hundred_lines() -> None:
 @pytest.mark.endure
 def test_values_survive_killed_nodes(tmp_path: Path) -> None:
     place = copied("kv", tmp_path)
-    with running(place) as processes:
+    with Processes(place) as processes:
         for name in ("n1", "n2", "n3"):
             processes.start(name, "kv.py", "serve", name)
         assert processes.run("kv.py", "ask", "get", "count") == "null\n"

@@ -6,7 +6,7 @@ from ..project.documents import blocks
 from ..project.tree import ROOT, example_files
 from ..servers.postgres import postgres, postgres_server  # noqa: F401 - fixtures
 from ..waiting import eventually
-from .programs import copied, running
+from .programs import Processes, copied
 from .shop import Shop
 
 
@@ -22,7 +22,7 @@ def test_the_manual_quotes_the_examples_code_correctly():
 def test_shop_runs_on_postgres_when_given_a_url(postgres, tmp_path, monkeypatch):  # noqa: F811
     monkeypatch.setenv("DATABASE_URL", postgres.url)
     shop = Shop(copied("shop", tmp_path))
-    with running(shop.folder) as processes:
+    with Processes(shop.folder) as processes:
         processes.start("shop", "run.py")
         eventually(lambda: shop.order(email="a@example.org", cents=250, card="good"), within_s=60, what="an order")
         eventually(lambda: shop.show(1)["receipts"], within_s=60, what="a receipt")

@@ -8,7 +8,7 @@ from fencepost import ProposalRejected
 from fencepost.testing import Cluster, check_state_machine, simulate
 from tests.project.tree import ROOT
 
-from .programs import copied, module, running
+from .programs import Processes, copied, module
 
 
 @pytest.mark.slow
@@ -30,5 +30,5 @@ def test_one_of_three_competing_swaps_wins():
 
 @pytest.mark.endure
 def test_each_run_is_counted_once(tmp_path):
-    with running(copied("store", tmp_path)) as processes:
+    with Processes(copied("store", tmp_path)) as processes:
         assert [processes.run("run.py") for _ in range(2)] == ["rejected: runs is '1'\n", "rejected: runs is '2'\n"]

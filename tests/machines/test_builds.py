@@ -3,7 +3,6 @@
 import os
 import re
 import runpy
-import subprocess
 import sys
 from functools import cache, partial
 from types import SimpleNamespace
@@ -15,6 +14,8 @@ from msgspec import Struct, defstruct
 from fencepost import SqliteMachine
 from fencepost.api.proposals.codec import MsgpackCodec
 from fencepost.machines.applying.builds import build_of
+
+from ..processes import run_process
 
 SCHEMA = "CREATE TABLE t (a)"
 PROGRAM = """
@@ -129,7 +130,9 @@ def test_a_release_is_one_build_in_any_directory_and_process(tmp_path):
         path = tmp_path / seed / "app.py"
         path.parent.mkdir()
         path.write_text(source)
-        return subprocess.check_output([sys.executable, path], env={**os.environ, "PYTHONHASHSEED": seed}).split()
+        return run_process(
+            [sys.executable, path], env={**os.environ, "PYTHONHASHSEED": seed}, text=False
+        ).stdout.split()
 
     builds = run("1", PROGRAM)
     assert builds == run("2", PROGRAM)

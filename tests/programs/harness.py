@@ -35,6 +35,7 @@ from fencepost.api.cluster import TransferLeader
 from fencepost.api.machine import GetMachine, MachineFindings
 from fencepost.testing.cluster.local import free_port
 
+from ..processes import run_process_async, start_process
 from ..project.tree import ROOT
 from ..waiting import eventually_async
 
@@ -100,10 +101,7 @@ class Nodes:
     async def python(self, release: int | None, *arguments: object) -> None:
         options = self._options(*() if release is None else self.releases[release])
         line = [sys.executable, *map(str, arguments)]
-        done = await asyncio.to_thread(
-            subprocess.run, line, stdout=subprocess.PIPE, text=True, timeout=2 * PATIENCE_S, **options
-        )
-        assert done.returncode == 0, f"{line}: {done.stdout}"
+        await run_process_async(line, timeout=2 * PATIENCE_S, **options)
 
     async def command(self, *arguments: str) -> None:
         await self.python(None, "-c", "from fencepost.cli.main import main; main()", *arguments)
@@ -118,8 +116,9 @@ class Nodes:
 
     def start(self, name: str, release: int) -> None:
         line = [sys.executable, _PROCESS, self.program, "serve", name, str(release), self.apply_on]
-        with (self.folder / f"{name}.log").open("ab") as log:
-            self.running[name] = subprocess.Popen(line, stdout=log, **self._options(*self.releases[release]))
+        self.running[name] = start_process(
+            line, log=self.folder / f"{name}.log", **self._options(*self.releases[release])
+        )
         self.release_of[name] = release
 
     def kill(self, name: str) -> None:

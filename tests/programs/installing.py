@@ -1,12 +1,12 @@
 """Installs a program apart from the tests' own environment."""
 
 import hashlib
-import subprocess
 import sys
 import tempfile
 from contextlib import suppress
 from pathlib import Path
 
+from ..processes import run_process
 from ..project.tree import ROOT
 
 
@@ -19,8 +19,7 @@ def installed(*requirements: str) -> Path:
         with tempfile.TemporaryDirectory(dir=folder.parent) as scratch:
             draft = Path(scratch) / "packages"
             install = [sys.executable, "-m", "pip", "install", "--quiet", "--no-compile", "--target", draft]
-            done = subprocess.run([*install, *requirements], capture_output=True, text=True, check=False)
-            assert done.returncode == 0, done.stderr
+            run_process([*install, *requirements])
             with suppress(OSError):  # Another test may have been quicker.
                 draft.rename(folder)
     return folder

@@ -1,16 +1,13 @@
 """Runs a benchmark module in a subprocess."""
 
 import os
-import subprocess
 import sys
 
+from ..processes import run_process
 from .tree import ROOT
 
 
 def run(*arguments: str) -> str:
     environment = {**os.environ, "PYTHONPATH": str(ROOT / "src"), "BENCH_OTHERS_MAX": "1"}
-    finished = subprocess.run(
-        [sys.executable, "-m", *arguments], cwd=ROOT, env=environment, capture_output=True, text=True, timeout=240
-    )
-    assert finished.returncode == 0, finished.stderr
+    finished = run_process([sys.executable, "-m", *arguments], cwd=ROOT, env=environment, timeout=240)
     return finished.stdout

@@ -7,6 +7,7 @@ import subprocess
 
 import pytest
 
+from ..processes import run_process, start_process
 from .tree import ROOT
 
 
@@ -25,7 +26,7 @@ from .tree import ROOT
 )
 def test_the_summary_names_what_failed_or_was_left_out(tmp_path, steps, code, line, counts):
     script = f"set -euo pipefail; whole=60; . '{ROOT}/.ci/steps'; {steps}; summary"
-    ran = subprocess.run(["bash", "-c", script], cwd=tmp_path, capture_output=True, text=True, check=False)
+    ran = run_process(["bash", "-c", script], cwd=tmp_path, exits=None)
     *_, named, last = ran.stdout.splitlines()
     assert ran.returncode == code
     assert re.fullmatch(f"ci: {line}", named)
@@ -34,13 +35,13 @@ def test_the_summary_names_what_failed_or_was_left_out(tmp_path, steps, code, li
 
 def test_background_work_that_breaks_off_fails_the_run(tmp_path):
     script = f"set -euo pipefail; whole=60; . '{ROOT}/.ci/steps'; work() {{ false; step a 9 true; }}; beside work; join"
-    assert subprocess.run(["bash", "-c", script], cwd=tmp_path, check=False).returncode == 1
+    assert run_process(["bash", "-c", script], cwd=tmp_path, exits=None).returncode == 1
 
 
 def test_the_summary_repeats_the_last_lines_of_failed_steps(tmp_path):
     steps = "step a 9 sh -c 'seq 100; echo cause >&2; exit 3'; step b 9 echo fine"
     script = f"set -euo pipefail; whole=60; . '{ROOT}/.ci/steps'; {steps}; summary"
-    ran = subprocess.run(["bash", "-c", script], cwd=tmp_path, capture_output=True, text=True, check=False)
+    ran = run_process(["bash", "-c", script], cwd=tmp_path, exits=None)
     printed, repeated = (set(part.splitlines()) for part in ran.stdout.split("ci: a ended with:\n"))
     assert {"1", "100", "cause", "fine"} <= printed
     assert {"1", "100", "cause", "fine"} & repeated == {"100", "cause"}
@@ -50,7 +51,7 @@ def test_only_the_test_files_of_a_failed_step_are_kept(tmp_path):
     write = "sh -c 'touch \"${PYTEST_DEBUG_TEMPROOT:?}/$0.log\"; exit $0'"
     steps = f"step a 9 {write} 1; step b 9 {write} 0; step c 9 false"
     script = f"set -euo pipefail; export TMPDIR=$PWD; whole=60; . '{ROOT}/.ci/steps'; {steps}; summary"
-    ran = subprocess.run(["bash", "-c", script], cwd=tmp_path, capture_output=True, text=True, check=False)
+    ran = run_process(["bash", "-c", script], cwd=tmp_path, exits=None)
     (kept,) = tmp_path.glob("ci.*")
     assert (kept / "1.log").exists()
     assert re.findall("the files of (.*) are kept in (.*)", ran.stdout) == [("a", str(kept))]
@@ -59,7 +60,7 @@ def test_only_the_test_files_of_a_failed_step_are_kept(tmp_path):
 def test_ctrl_c_ends_the_running_step(tmp_path):
     script = f"set -euo pipefail; whole=60; . '{ROOT}/.ci/steps'; step a 30 sh -c 'echo $$; exec tail -f /dev/null'"
     words = ["env", "--default-signal=INT", "bash", "-c", script]
-    with subprocess.Popen(words, cwd=tmp_path, stdout=subprocess.PIPE, start_new_session=True) as running:
+    with start_process(words, cwd=tmp_path, stdout=subprocess.PIPE, start_new_session=True) as running:
         running.stdout.readline()
         step = int(running.stdout.readline())
         os.killpg(running.pid, signal.SIGINT)

@@ -5,7 +5,6 @@ import json
 import os
 import re
 import shutil
-import signal
 import subprocess
 import sys
 import tempfile
@@ -20,6 +19,7 @@ from fencepost.jepsen.rigs.servers import PostgresServer
 from fencepost.resources.registry import built_in_kinds
 
 from ..cli.running import run
+from ..processes import started
 from .documents import RUN, SHOWN, Block, Command, blocks, commands, matches
 from .free_ports import free_distance
 from .tree import ROOT, example_files
@@ -173,36 +173,19 @@ class Script:
         }
         transcript = self.scratch / ".transcript"
         # Output goes to a file, because a background process could keep a pipe open forever.
-        with transcript.open("w") as out:
-            process = subprocess.Popen(
-                ["bash", "-c", "\n".join(self.lines)],
-                cwd=self.scratch,
-                env=environment,
-                stdin=subprocess.DEVNULL,
-                stdout=out,
-                stderr=subprocess.STDOUT,
-                start_new_session=True,
-            )
-        try:
-            # After a timeout, the caller reports the commands that were not reached.
-            with contextlib.suppress(subprocess.TimeoutExpired):
-                process.wait(timeout=PAGE_TIMEOUT_S)
-        finally:
-            end_session(process.pid)
-            process.wait()
+        transcript.unlink(missing_ok=True)
+        options = {"cwd": self.scratch, "env": environment, "stdin": subprocess.DEVNULL, "start_new_session": True}
+        # After a timeout, the caller reports the commands that were not reached.
+        with (
+            started(["bash", "-c", "\n".join(self.lines)], log=transcript, **options) as process,
+            contextlib.suppress(subprocess.TimeoutExpired),
+        ):
+            process.wait(timeout=PAGE_TIMEOUT_S)
         printed = transcript.read_text(encoding="utf-8", errors="replace")
         answers = printed.split(_MARK)
         reached = zip(answers[0::2], answers[1::2], strict=False)
         for (place, command), (output, status) in zip(self.commands, reached, strict=False):
             yield place, command, self.inward(output), int(status)
-
-
-def end_session(leader: int) -> None:
-    """Kill the page's background processes, which share its process group."""
-    try:
-        os.killpg(leader, signal.SIGKILL)
-    except ProcessLookupError:
-        return
 
 
 @contextlib.contextmanager

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from .tree import DJANGO_APPLICATION, FOLDERS, ROOT
+from .tree import DJANGO_APPLICATION, FOLDERS, ROOT, files_of_the_tests
 
 LATE_CALLBACKS = """
 # Wiring that has no constructor to go to, because a public class is made first.
@@ -244,3 +244,11 @@ SLOT = "class Store:\n    def __init__(self):\n        self.admit: Callable[[], 
 def test_a_detector_finds_a_planted_habit_and_accepts_its_remedy(detector: Detector, habit: str, remedy: str) -> None:
     assert len(list(detector(Source({"server/x.py": habit})))) == 1
     assert not list(detector(Source({"server/x.py": remedy})))
+
+
+def test_only_one_module_starts_the_processes_of_tests():
+    starts = re.compile(r"\bsubprocess\.(Popen|run|call|check_\w+)[(,]|\bcreate_subprocess_\w+\(")
+    found = {path.relative_to(ROOT / "tests") for path in files_of_the_tests() if starts.search(path.read_text())}
+    # These are programs of their own, which pytest does not run.
+    programs = ("compat/", "project/mutate/", "machines/disk/tight_volumes.py")
+    assert [path for path in map(str, found) if not path.startswith(programs)] == ["processes.py"]

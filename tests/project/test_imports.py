@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from ..processes import run_process
 from .imports import complaint, imports_of, module_name
 from .tree import ROOT, copy_sources, module_files
 
@@ -68,13 +69,8 @@ def test_allowed_import_is_accepted(module: str, source: str) -> None:
 
 def lint_imports(sources: Path) -> subprocess.CompletedProcess[str]:
     program = Path(sys.executable).parent / "lint-imports"
-    return subprocess.run(
-        [str(program), "--no-cache"],
-        cwd=sources,
-        env={**os.environ, "PYTHONPATH": str(sources / "src")},
-        capture_output=True,
-        text=True,
-        check=False,
+    return run_process(
+        [str(program), "--no-cache"], cwd=sources, env={**os.environ, "PYTHONPATH": str(sources / "src")}, exits=None
     )
 
 

@@ -1,10 +1,10 @@
 """No module keeps what gevent replaces, because gunicorn's workers patch after the master has imported the package."""
 
-import subprocess
 import sys
 
 import pytest
 
+from ..processes import run_process
 from .imports import module_name
 from .tree import ROOT, module_files
 
@@ -47,6 +47,5 @@ for module in modules:
 def test_no_global_base_class_or_default_argument_is_one_that_gevent_replaces():
     names = [f"fencepost.{module_name(path, ROOT)}" for path in module_files()]
     names = [name for name in names if name.split(".")[1] not in PROGRAMS_OF_THEIR_OWN]
-    done = subprocess.run([sys.executable, "-c", SEARCH, *names], capture_output=True, text=True, timeout=120)
-    assert done.returncode == 0, done.stderr
+    done = run_process([sys.executable, "-c", SEARCH, *names])
     assert set(done.stdout.split()) == HARMLESS

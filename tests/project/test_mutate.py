@@ -1,11 +1,11 @@
 """``make mutate``, on a small project with the same layout as this one."""
 
 import os
-import subprocess
 import sys
 
 import pytest
 
+from ..processes import run_process
 from .tree import ROOT
 
 MODULE = """\
@@ -35,7 +35,7 @@ def test_large():
 def test_survivors_of_the_changed_module_are_listed_once_the_tests_pass(tmp_path):
     def run(*command):
         environment = {**os.environ, "PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
-        return subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
+        return run_process(command, cwd=tmp_path, env=environment, exits=None)
 
     for folder in ("src/fencepost", "shop", "tests/shop"):
         (tmp_path / folder).mkdir(parents=True)

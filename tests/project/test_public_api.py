@@ -2,7 +2,6 @@
 
 import inspect
 import re
-import subprocess
 import sys
 from pathlib import Path
 
@@ -13,6 +12,7 @@ import fencepost.plugin
 import fencepost.testing
 from fencepost.base.errors import all_errors
 
+from ..processes import run_process
 from .tree import FOLDERS
 
 
@@ -28,7 +28,7 @@ def test_importing_the_package_brings_in_nothing_else() -> None:
         "import sys; before = set(sys.modules); import fencepost;"
         "print(*sorted({name.partition('.')[0] for name in set(sys.modules) - before}))"
     )
-    output = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout
+    output = run_process([sys.executable, "-c", program]).stdout
     foreign = set(output.split()) & {"click", "rich", "uvloop", "msgspec", "msgpack", "asyncio", "structlog"}
     assert not foreign
 

@@ -3,12 +3,12 @@
 import importlib
 import os
 import shutil
-import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
+from ..processes import run_process
 from .image_context import IGNORE_FILE, ignore_list
 from .tree import FOLDERS, PACKAGE, PUBLIC_MODULES, ROOT, copy_sources
 
@@ -39,8 +39,7 @@ def test_a_source_folder_cannot_be_imported_without_the_package_prefix(folder: s
 
 def test_a_source_folder_could_be_imported_without_the_prefix_if_the_root_were_on_the_path() -> None:
     """Shows that `import storage` can succeed, so the test that expects it to fail really checks something."""
-    run = subprocess.run([sys.executable, "-c", "import storage"], cwd=ROOT, check=False)
-    assert run.returncode == 0
+    run_process([sys.executable, "-c", "import storage"], cwd=ROOT)
 
 
 def _without_links(target: Path) -> Path:
@@ -58,13 +57,11 @@ SENTENCE = "this checkout has no symbolic links"
 
 def test_importing_from_a_checkout_without_links_says_so(tmp_path: Path) -> None:
     checkout = _without_links(tmp_path / "checkout")
-    run = subprocess.run(
+    run = run_process(
         [sys.executable, "-c", "import fencepost"],
         cwd=tmp_path,
         env={**os.environ, "PYTHONPATH": str(checkout / "src")},
-        capture_output=True,
-        text=True,
-        check=False,
+        exits=None,
     )
     assert run.returncode != 0
     assert run.stderr.splitlines()[-1].startswith(f"ImportError: {SENTENCE}")
@@ -73,13 +70,7 @@ def test_importing_from_a_checkout_without_links_says_so(tmp_path: Path) -> None
 @pytest.mark.slow
 def test_building_from_a_checkout_without_links_says_so(tmp_path: Path) -> None:
     checkout = _without_links(tmp_path / "checkout")
-    run = subprocess.run(
-        [sys.executable, "setup.py", "--quiet", "bdist_wheel"],
-        cwd=checkout,
-        capture_output=True,
-        text=True,
-        check=False,
-    )
+    run = run_process([sys.executable, "setup.py", "--quiet", "bdist_wheel"], cwd=checkout, exits=None)
     assert run.returncode != 0
     assert run.stderr.splitlines()[-1].startswith(SENTENCE)
     assert "Traceback" not in run.stderr
@@ -92,7 +83,7 @@ def test_a_build_without_some_folders_fails_and_names_them(tmp_path):
     shutil.rmtree(checkout / "api")
     shutil.rmtree(checkout / "leases")
     (checkout / "leases").mkdir()
-    run = subprocess.run([sys.executable, "setup.py", "bdist_wheel"], cwd=checkout, capture_output=True, check=False)
+    run = run_process([sys.executable, "setup.py", "bdist_wheel"], cwd=checkout, text=False, exits=None)
     assert (run.returncode, run.stderr) == (1, b"these source folders are missing beside src: api, leases\n")
 
 

@@ -2,7 +2,6 @@
 
 import json
 import os
-import subprocess
 import sys
 import tomllib
 from pathlib import Path
@@ -10,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from ..processes import run_process
 from .tree import FOLDERS, ROOT, module_files
 
 
@@ -44,10 +44,7 @@ def test_coverage_counts_modules_that_nobody_imports(tmp_path: Path) -> None:
     environment = {**os.environ, "PYTHONPATH": str(ROOT / "src")}
     coverage = [sys.executable, "-m", "coverage"]
     for command in (["run", data, str(tmp_path / "nothing.py")], ["json", "--quiet", data, "-o", str(report)]):
-        run = subprocess.run(
-            [*coverage, *command], cwd=ROOT, env=environment, capture_output=True, text=True, check=False
-        )
-        assert run.returncode == 0, run.stdout + run.stderr
+        run_process([*coverage, *command], cwd=ROOT, env=environment)
     counted = set(json.loads(report.read_text())["files"])
     assert {str(path.relative_to(ROOT)) for path in module_files()} <= counted
 

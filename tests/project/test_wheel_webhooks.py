@@ -14,6 +14,7 @@ from fencepost.jepsen.rigs.cluster.keyed_api import read_calls
 from fencepost.jepsen.rigs.nodes import LocalCluster
 from fencepost.jepsen.rigs.servers import PostgresServer
 
+from ..processes import run_process_async, start_process_async
 from ..servers.program import require, shared_folder
 from ..waiting import eventually_async
 from .wheel_fixtures import owner, wheel
@@ -42,9 +43,11 @@ exact = partial(json.loads, parse_float=Decimal)
 
 
 async def submit(cluster, program, resource):
-    return await asyncio.create_subprocess_exec(
-        *(program, "submit", resource, "store", "--bulk", "-", "--id-field", resource, "-o", "json", "-q"),
-        *("--lane-field", "payload.repository.full_name", "--timeout", "120s"),
+    return await start_process_async(
+        [
+            *(program, "submit", resource, "store", "--bulk", "-", "--id-field", resource, "-o", "json", "-q"),
+            *("--lane-field", "payload.repository.full_name", "--timeout", "120s"),
+        ],
         cwd=cluster.folder,
         env=cluster.environment,
         stdin=asyncio.subprocess.PIPE,
@@ -53,10 +56,7 @@ async def submit(cluster, program, resource):
 
 
 async def run(cluster, *command):
-    process = await asyncio.create_subprocess_exec(
-        *map(str, command), cwd=cluster.folder, env=cluster.environment, stdout=asyncio.subprocess.DEVNULL
-    )
-    assert await process.wait() == 0
+    await run_process_async(command, cwd=cluster.folder, env=cluster.environment)
 
 
 async def restore(cluster, program):

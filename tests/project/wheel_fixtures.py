@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from ..processes import run_process
 from .tree import FOLDERS, copy_sources
 
 STEP_TIMEOUT_S = 240
@@ -20,19 +21,7 @@ USER_MODULES = (*FOLDERS, "tests")
 def run(*command: str | Path, cwd: Path, **variables: str) -> str:
     """Run a command and return its output. If it fails, fail the test with that output."""
     kept = {name: value for name, value in os.environ.items() if not name.startswith(("PYTHON", "COV_"))}
-    done = subprocess.run(
-        [str(part) for part in command],
-        cwd=cwd,
-        env={**kept, **variables},
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        text=True,
-        check=False,
-        timeout=STEP_TIMEOUT_S,
-    )
-    if done.returncode != 0:
-        pytest.fail(f"{command[0]} {command[1]} ... exited with {done.returncode}:\n{done.stdout}", pytrace=False)
-    return done.stdout
+    return run_process(command, cwd=cwd, env=kept | variables, stderr=subprocess.STDOUT, timeout=STEP_TIMEOUT_S).stdout
 
 
 @pytest.fixture(scope="session")

@@ -8,8 +8,7 @@ import json
 import os
 import shutil
 import sqlite3
-import subprocess
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 
 import httpx
@@ -25,6 +24,7 @@ from fencepost.testing.cluster.local import free_peer_addresses, free_port
 from ..cli.running import PROGRAM, environment, run
 from ..end_to_end.support import fencepost
 from ..machines.disk.support import Account, Files
+from ..processes import started
 from ..servers.nats import NatsServer
 from ..servers.postgres import postgres, postgres_server  # noqa: F401 - fixtures
 from ..servers.program import running
@@ -138,17 +138,10 @@ def leaks(**outputs: str) -> list[tuple[str, str]]:
     return [(name, line) for name, output in outputs.items() for line in output.splitlines() if MARKER in line]
 
 
-@contextmanager
 def process(name: str, *arguments: str):
     variables = environment(AWS_ACCESS_KEY_ID="key", AWS_SECRET_ACCESS_KEY="secret")
     variables["PYTHONPATH"] += f"{os.pathsep}{Path.cwd()}"
-    with open(f"{name}.log", "wb") as log:
-        started = subprocess.Popen([*PROGRAM, *arguments], env=variables, stdout=log, stderr=log)
-    try:
-        yield
-    finally:
-        started.kill()
-        started.wait()
+    return started([*PROGRAM, *arguments], env=variables, log=f"{name}.log")
 
 
 def payload(how: str) -> dict:

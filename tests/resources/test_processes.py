@@ -6,7 +6,6 @@ import signal
 import sqlite3
 import subprocess
 import sys
-from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
 
@@ -19,6 +18,7 @@ from fencepost.resources.common.ledger.audit import check_ledger, read_ledger
 from fencepost.resources.sqlite.adapter import SqliteResource
 from fencepost.resources.sqlite.effect import SqliteEffect
 
+from ..processes import start_process
 from .adapters import make_adapter
 from .child import SCHEMA, SQL, attempt_at
 
@@ -30,7 +30,7 @@ CHILD = Path(__file__).with_name("child.py")
 
 class Leader:
     def __init__(self, path: Path, term: int, mode: str, first: int = 1, last: int = 10) -> None:
-        self.process = subprocess.Popen(
+        self.process = start_process(
             [sys.executable, "-P", str(CHILD), str(path), str(term), f"n{term}", mode, str(first), str(last)],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
@@ -59,30 +59,18 @@ class Leader:
         self.process.kill()
         self.process.wait()
 
-    def close(self) -> None:
-        self.kill()
-        for pipe in (self.process.stdin, self.process.stdout):
-            if pipe is not None:
-                pipe.close()
-
 
 class Leaders:
     def __init__(self, path: Path) -> None:
         self.path = path
-        self.all: list[Leader] = []
 
     def start(self, term: int, mode: str = "plain", first: int = 1, last: int = 10) -> Leader:
-        leader = Leader(self.path, term, mode, first, last)
-        self.all.append(leader)
-        return leader
+        return Leader(self.path, term, mode, first, last)
 
 
 @pytest.fixture
-def leaders(tmp_path: Path) -> Iterator[Leaders]:
-    leaders = Leaders(tmp_path / "ledger.db")
-    yield leaders
-    for leader in leaders.all:
-        leader.close()
+def leaders(tmp_path: Path) -> Leaders:
+    return Leaders(tmp_path / "ledger.db")
 
 
 def world(path: Path) -> list[str]:

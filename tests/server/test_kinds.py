@@ -3,7 +3,6 @@
 import ast
 import os
 import re
-import subprocess
 import sys
 from dataclasses import replace
 from pathlib import Path
@@ -17,6 +16,7 @@ from fencepost.resources.registry import built_in_kinds, find_kind
 from fencepost.server.config.definitions import check_definitions, make_resources
 from fencepost.server.config.settings import definitions_digest
 
+from ..processes import run_process
 from ..project.documents import blocks
 from ..project.tree import FOLDERS, ROOT
 from .config_helpers import GOOD, LEDGER, problems, read
@@ -96,7 +96,7 @@ def test_only_the_kinds_in_use_are_imported(tmp_path):
         "load(pathlib.Path(sys.argv[1])); print(*sys.modules)"
     )
     path = read(tmp_path, GOOD + LEDGER).source
-    modules = subprocess.check_output([sys.executable, "-P", "-c", program, path], text=True).split()
+    modules = run_process([sys.executable, "-P", "-c", program, path]).stdout.split()
     assert [kind for kind in KINDS if f"fencepost.resources.{kind}" in modules] == ["sqlite"]
 
 

@@ -3,7 +3,6 @@
 import json
 import os
 import re
-import subprocess
 import sys
 
 import pytest
@@ -11,6 +10,7 @@ import pytest
 from fencepost.server.process.stderr import BackgroundWriter
 
 from ..cli.running import environment
+from ..processes import run_process
 from ..project.tree import ROOT, module_files
 
 pytestmark = pytest.mark.slow
@@ -40,14 +40,7 @@ real.write(json.dumps(writes))
 
 def written(*arguments: str) -> list[str]:
     """The text of each write to stderr."""
-    process = subprocess.run(
-        [sys.executable, "-c", PROGRAM, *arguments],
-        env=environment(),
-        capture_output=True,
-        text=True,
-        check=True,
-        timeout=60,
-    )
+    process = run_process([sys.executable, "-c", PROGRAM, *arguments], env=environment())
     found: list[str] = json.loads(process.stdout)
     return found
 
@@ -66,8 +59,8 @@ def test_empty_fields_appear_only_in_json() -> None:
 
 
 def run(program, **options):
-    options = options or {"capture_output": True}
-    return subprocess.run([sys.executable, "-c", program], env=environment(), text=True, timeout=60, **options)
+
+    return run_process([sys.executable, "-c", program], env=environment(), exits=None, **options)
 
 
 RAISING = """

@@ -1,12 +1,12 @@
 """nginx with one worker process, in a folder of the test."""
 
 import signal
-import subprocess
 
 import pytest
 
 from fencepost.jepsen.rigs import servers
 
+from ..processes import run_process
 from ..waiting import eventually_async
 from .program import require
 
@@ -24,7 +24,7 @@ class Nginx(servers.Nginx):
         await eventually_async(lambda: not old & self._workers(), what="nginx has reloaded", interval_s=0.1)
 
     def _workers(self):
-        return set(subprocess.run(["pgrep", "-P", str(self.process.pid)], capture_output=True).stdout.split())
+        return set(run_process(["pgrep", "-P", str(self.process.pid)], text=False, exits=None).stdout.split())
 
 
 @pytest.fixture

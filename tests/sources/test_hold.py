@@ -21,6 +21,7 @@ from fencepost.sources.relay import Relay
 from fencepost.sources.sqlite import SqliteTable
 
 from ..cli.running import run
+from ..processes import start_process_async
 from ..waiting import eventually_async
 from .steps import KEEP, LATER, back_up, cancel, cli, reaches, take
 from .support import Shop, only_postgres, only_sqlite
@@ -260,7 +261,7 @@ async def test_dry_run_leaves_the_file_as_it_is_and_a_web_server_is_no_obstacle(
         assert copy.read_bytes() == before
     serve = "import sqlite3, sys; d = sqlite3.connect(sys.argv[1]); d.execute('PRAGMA schema_version'); input('up')"
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
-    server = await asyncio.create_subprocess_exec(sys.executable, "-c", serve, shop.path, **pipes)
+    server = await start_process_async([sys.executable, "-c", serve, shop.path], **pipes)
     await server.stdout.readexactly(2)
     try:
         async with shop.node():

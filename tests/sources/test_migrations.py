@@ -3,7 +3,6 @@
 import asyncio
 import io
 import re
-import subprocess
 import sys
 from pathlib import Path
 
@@ -18,6 +17,7 @@ from fencepost.sources.postgres_schema import SCHEMA as POSTGRES_SCHEMA
 from fencepost.sources.sqlite import SCHEMA as SQLITE_SCHEMA
 from fencepost.sources.table import STAMP_TYPES
 
+from ..processes import run_process
 from ..servers.postgres import login_role
 from ..waiting import eventually_async
 from .support import only_postgres
@@ -263,7 +263,7 @@ def manage(shop, *commands, **login):
         options = {key: getattr(shop.connection.info, key) for key in ("host", "port", "user", "password")} | login
         database = {"ENGINE": "django.db.backends.postgresql", "NAME": shop.connection.info.dbname, "OPTIONS": options}
     program = MANAGE.format(database=database, commands=commands)
-    return subprocess.check_output([sys.executable, "-c", program], text=True)
+    return run_process([sys.executable, "-c", program]).stdout
 
 
 def test_django_migrates_the_tables(shop, initialised):

@@ -1,7 +1,6 @@
 """The relay, on an embedded node."""
 
 import asyncio
-import subprocess
 import sys
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
@@ -21,6 +20,7 @@ from fencepost.sources.submitter import BatchSubmitter, Submission
 from fencepost.sources.table import Row, TableChanged
 
 from ..cli.running import run
+from ..processes import run_process
 from ..project.documents import blocks
 from ..project.tree import ROOT
 from ..servers.postgres import pgbouncer
@@ -551,7 +551,7 @@ async def test_the_manuals_examples_of_enqueuing_produce_commands_that_are_execu
         if block.file:
             (shop.folder / block.file).write_text(block.text)
     shop.execute("CREATE TABLE orders(id integer); CREATE TABLE subscriptions(id integer)")
-    subprocess.run([sys.executable, "-c", APPLICATION, shop.url], cwd=shop.folder, check=True)
+    run_process([sys.executable, "-c", APPLICATION, shop.url], cwd=shop.folder)
     async with shop.node():
         await eventually_async(lambda: len(shop.charged) >= 3)
     assert sorted(each["order"] for each in shop.charged) == [1, 2, 3]

@@ -13,6 +13,7 @@ import pytest
 from fencepost.jepsen.crashes.real import AcksInvalid, live_on, read_acks
 
 from ..cli.running import PROGRAM, environment, run, run_json
+from ..processes import run_process, start_process
 
 SEED, STEPS = 5, 14
 
@@ -113,7 +114,7 @@ def test_workload_killed_after_an_acknowledgement_is_recovered(tmp_path: Path) -
     for count in (1, 4, 9):
         folder, acks = tmp_path / f"{count}", tmp_path / f"{count}.acks"
         command = [*PROGRAM, "debug", "storage-workload", os.fspath(folder), "--seed", "5", "--steps", "40", "--thread"]
-        with subprocess.Popen(command, stdout=subprocess.PIPE, env=environment()) as process:
+        with start_process(command, stdout=subprocess.PIPE, env=environment()) as process:
             assert process.stdout is not None
             heard = b"".join(process.stdout.readline() for _ in range(count))
             process.send_signal(signal.SIGKILL)
@@ -142,7 +143,7 @@ def test_crash_states_from_an_external_tool_are_recovered(
     workload = [*PROGRAM, "debug", "storage-workload", os.fspath(place), "--seed", str(seed), "--steps", "12"]
     check = f"{shlex.join([*PROGRAM, 'debug', 'storage-recover'])} {{dir}} --acks {{acks}}"
     command = [sys.executable, tool, "--dir", os.fspath(place), "--every", "29", "--check", check, "--", *workload]
-    ran = subprocess.run(command, env=environment(), capture_output=True, text=True, check=False)
+    ran = run_process(command, env=environment(), exits=None)
     with capsys.disabled():
         print(f"\nseed {seed}: {ran.stdout.strip()}")
     assert ran.returncode == 0, ran.stdout + ran.stderr

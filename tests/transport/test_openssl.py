@@ -2,7 +2,6 @@
 
 import asyncio
 import shutil
-import subprocess
 
 import pytest
 
@@ -14,6 +13,7 @@ from fencepost.transport.tls.contexts import Files
 from fencepost.transport.tls.key_exchange import leads_to_a_curve
 from fencepost.transport.tls.node import NodeTls, never_revoked
 
+from ..processes import run_process
 from .certificates import Pki, client_hello
 from .tls_helpers import TlsNode
 
@@ -25,7 +25,7 @@ NODE = "-addext subjectAltName=URI:fencepost:role:peer,IP:127.0.0.1"
 
 
 def openssl(line):
-    ran = subprocess.run(["openssl", *line.split()], input="", capture_output=True, text=True, check=False)
+    ran = run_process(["openssl", *line.split()], input="", exits=None)
     return ran.stdout + ran.stderr
 
 

@@ -16,6 +16,7 @@ from ....client.api import Client
 from ....testing.cluster.local import until
 from ....testing.cluster.network import LocalNetwork
 from ..nodes import LocalCluster
+from ..outages import Outages
 from ..servers import Server
 from .evidence import FenceSample, database_fence, file_fence
 from .host import DESCRIPTORS, Host
@@ -75,7 +76,7 @@ class Nemesis:
         self._chance = random.Random(f"faults {seed}")
         self._database_url = database_url
         self._servers = cycle(servers)
-        self._network = network
+        self._outages = Outages(cluster, network)
         self._hosts = hosts
         self._every_s = every_s
         self._schedule = schedule
@@ -117,35 +118,28 @@ class Nemesis:
 
     async def _kill(self, leader: str) -> None:
         began = time.monotonic()
-        self._cluster.kill(leader)
-        if self._chance.random() < 0.5:
-            await self._recovered(began, besides=leader)
-            self._cluster.start(leader)
-        else:  # Restart the killed leader during the election that its death has caused.
-            await asyncio.sleep(self._chance.uniform(0.0, 1.5))
-            self._cluster.start(leader)
+        is_brief = self._chance.random() < 0.5  # The leader then restarts during the election that it has caused.
+        async with self._outages.of("kill", [leader]):
+            await (asyncio.sleep(self._chance.uniform(0.0, 1.5)) if is_brief else self._recovered(began, leader))
+        if is_brief:
             await self._recovered(began)
 
     async def _freeze(self, leader: str) -> None:
         began = time.monotonic()
-        self._cluster.freeze(leader)
-        try:
+        async with self._outages.of("freeze", [leader]):
             await asyncio.sleep(self._chance.uniform(1.5, 4.0) * ELECTION_TIMEOUT_S)
+            # In the remaining cases, the frozen leader resumes while its successor is still taking over.
             if self._chance.random() < 0.75:
-                # In the remaining cases, the frozen leader resumes while its successor is still taking over.
-                async with asyncio.timeout(FROZEN_MAX_S):
-                    await self._recovered(began, besides=leader)
-        except TimeoutError:
-            self.faults.cut_short += 1
-        finally:
-            self._cluster.thaw(leader)
+                try:
+                    await asyncio.wait_for(self._recovered(began, besides=leader), FROZEN_MAX_S)
+                except TimeoutError:
+                    self.faults.cut_short += 1
 
     async def _partition(self, leader: str) -> None:
         began = time.monotonic()
         inbound, outbound = self._chance.choice([(True, True), (True, False), (False, True)])
-        self._network.isolate(leader, inbound=inbound, outbound=outbound)
-        await self._recovered(began, besides=leader)
-        self._network.heal()
+        async with self._outages.of("partition", [leader], inbound=inbound, outbound=outbound):
+            await self._recovered(began, besides=leader)
 
     async def _jump_clock(self, leader: str) -> None:
         """Set a node's wall clock wrong and get the node elected. While the node leads, make its clock jump in the

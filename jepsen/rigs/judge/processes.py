@@ -90,7 +90,7 @@ class Processes:
             self._started_at[name] = time.monotonic()
             self.restarted.discard(name)
 
-    def signal(self, number: signal.Signals, *names: str) -> None:
+    def signal(self, number: int, *names: str) -> None:
         for name in names:
             self._running[name].send_signal(number)
 

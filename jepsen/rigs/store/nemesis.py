@@ -8,11 +8,13 @@ import asyncio
 import random
 import shutil
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
 
 from ....base.errors import CheckFailed
 from ....testing.cluster.local import until
 from ....testing.cluster.network import LocalNetwork
+from ..outages import Outages
 from .programs import WITHIN_S, Programs
 
 
@@ -28,14 +30,15 @@ class Nemesis:
         note: Callable[[str], None],
     ) -> None:
         self.counts: Counter[str] = Counter()
-        self.faults = {
-            "kill": self._kill,
+        self.faults: dict[str, Callable[[list[str]], Awaitable[None]]] = {
+            "kill": partial(self._go_on_without, "kill"),
             "kill_all": self._kill_all,
-            "freeze": self._freeze,
-            "partition": self._partition,
+            "freeze": partial(self._go_on_without, "freeze"),
+            "partition": partial(self._go_on_without, "partition"),
             "lose_state": self._lose_state,
         }
-        self._programs, self._network, self._answered, self._note = programs, network, answered, note
+        self._programs, self._answered, self._note = programs, answered, note
+        self._outages = Outages(programs, network)
         self._chance = random.Random(f"faults {seed}")
 
     def round(self) -> list[str]:
@@ -79,47 +82,28 @@ class Nemesis:
         commands = commands or 3 * self._programs.snapshot_entries
         wanted = self._answered() + commands
 
-        async def reached() -> bool:
-            return self._answered() >= wanted
+        await until(lambda: self._answered() >= wanted, within_s=WITHIN_S, what=f"{commands} more commands")
 
-        await until(reached, within_s=WITHIN_S, what=f"{commands} more commands")
-
-    async def _go_on_without(self, victims: list[str]) -> None:
-        await self._programs.leader(within_s=WITHIN_S, besides=victims)
-        await self.progress()
-        leader = await self._programs.leader(within_s=WITHIN_S, besides=victims)
-        far_behind = leader["commit_index"] - self._programs.snapshot_entries
-        for status in await asyncio.gather(*map(self._programs.status, victims)):
-            if status is not None and status["commit_index"] > far_behind:
-                raise CheckFailed(f"the fault had no effect: {status['node_id']} has kept up with the leader")
-
-    async def _kill(self, victims: list[str]) -> None:
-        self._programs.kill(*victims)
-        await self._go_on_without(victims)
-        await self._programs.launch(*victims)
+    async def _go_on_without(self, fault: str, victims: list[str]) -> None:
+        async with self._outages.of(fault, victims, outbound=self._chance.random() < 0.7):
+            await self._programs.leader(within_s=WITHIN_S, besides=victims)
+            await self.progress()
+            leader = await self._programs.leader(within_s=WITHIN_S, besides=victims)
+            far_behind = leader["commit_index"] - self._programs.snapshot_entries
+            for status in await asyncio.gather(*map(self._programs.status, victims)):
+                if status is not None and status["commit_index"] > far_behind:
+                    raise CheckFailed(f"the fault had no effect: {status['node_id']} has kept up with the leader")
 
     async def _kill_all(self, victims: list[str]) -> None:
-        self._programs.kill(*victims)
-        await self._programs.launch(*victims)
-
-    async def _freeze(self, victims: list[str]) -> None:
-        self._programs.freeze(*victims)
-        await self._go_on_without(victims)
-        self._programs.thaw(*victims)
-
-    async def _partition(self, victims: list[str]) -> None:
-        for node in victims:
-            self._network.isolate(node, outbound=self._chance.random() < 0.7)
-        await self._go_on_without(victims)
-        self._network.heal()
+        async with self._outages.of("kill", victims):
+            pass
 
     async def _lose_state(self, victims: list[str]) -> None:
         """Delete the machine's files, but not the log. Ends when the nodes have their state again."""
         programs = self._programs
-        programs.kill(*victims)
-        for node in victims:
-            shutil.rmtree(programs.state_folder(node))
-        await programs.launch(*victims)
+        async with self._outages.of("kill", victims):
+            for node in victims:
+                shutil.rmtree(programs.state_folder(node))
         if self._chance.random() < 0.5:  # Kill a node again at about the time when it fetches or installs the state.
             await asyncio.sleep(self._chance.uniform(0, 0.7))
             await self._kill_all(victims[:1])

@@ -72,7 +72,7 @@ class Programs(LocalCluster):
             await self._wait(partial(self.status, node), WITHIN_S, f"the start of {node}")
         self.launching = False
 
-    def signal(self, number: signal.Signals, *nodes: str) -> None:
+    def signal(self, number: int, *nodes: str) -> None:
         self._check_running()
         if number in (signal.SIGKILL, signal.SIGTERM):
             self._should_run -= set(nodes)

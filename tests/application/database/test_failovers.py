@@ -2,9 +2,9 @@
 
 import asyncio
 import sqlite3
-import subprocess
 import uuid
 from contextlib import closing, nullcontext
+from functools import partial
 
 import pytest
 
@@ -14,6 +14,7 @@ from fencepost.outbox.resource import AttemptWithMetadata
 from fencepost.sources import postgres, sqlite
 from fencepost.testing.cluster.local import free_peer_addresses
 
+from ...processes import run_process
 from ...servers.address import address_of
 from ...servers.postgres import SecondServer, pgbouncer
 from ...servers.program import shared
@@ -52,8 +53,8 @@ async def test_row_on_another_connection_of_a_handler_gets_a_new_id(bank, tmp_pa
 
 def copy(origin, target):
     target.empty()
-    dump = subprocess.run(["pg_dump", origin.url], capture_output=True, check=True).stdout
-    subprocess.run(["psql", "-q", target.url], input=dump, capture_output=True, check=True)
+    dump = run_process(["pg_dump", origin.url], text=False).stdout
+    run_process(["psql", "-q", target.url], input=dump, text=False)
 
 
 @using("postgres:psycopg")
@@ -83,11 +84,7 @@ async def test_lost_rows_are_held_and_a_redone_handler_ships_once(bank, tmp_path
         with psycopg.connect(server.url) as db:
             pay.enqueue(db, name, id=f"pay-{number}")
 
-    async def until(condition):
-        async def look():
-            return condition()
-
-        await eventually_async(look, within_s=25, what="the orders")
+    until = partial(eventually_async, within_s=25, what="the orders")
 
     port = int(free_peer_addresses(["n1"])["n1"].rpartition(":")[2])
     node = Node.single(tmp_path / "node", outbox=outbox, address=f"127.0.0.1:{port}", http=False, create_tables=True)

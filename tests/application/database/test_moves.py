@@ -1,7 +1,5 @@
 """A database moves by logical replication, which copies rows but no sequences."""
 
-import subprocess
-
 import pytest
 
 from fencepost import ResourceUnavailable, StaleLeader
@@ -13,6 +11,7 @@ from fencepost.sources.guards import scripts
 from fencepost.sources.postgres import PostgresTable
 from fencepost.sources.table import Owner, Skipped
 
+from ...processes import run_process
 from ...servers.postgres import PostgresServer
 from ...servers.program import running
 from ...waiting import eventually
@@ -56,8 +55,8 @@ async def move(bank, new, role):
 
 
 def replicate(old, new):
-    schema = subprocess.check_output(["pg_dump", "--schema-only", "--no-publications", old.url])
-    subprocess.run(["psql", "-Xq", "-v", "ON_ERROR_STOP=1", new.url], input=schema, check=True)
+    schema = run_process(["pg_dump", "--schema-only", "--no-publications", old.url], text=False).stdout
+    run_process(["psql", "-Xq", "-v", "ON_ERROR_STOP=1", new.url], input=schema, text=False)
     old.query("DROP PUBLICATION IF EXISTS move; CREATE PUBLICATION move FOR ALL TABLES")
     new.query(f"CREATE SUBSCRIPTION move CONNECTION '{old.url}' PUBLICATION move")
     copying = "SELECT 1 FROM pg_subscription_rel WHERE srsubstate NOT IN ('r', 's')"

@@ -1,6 +1,5 @@
 """The two scripts of an attempt on PostgreSQL."""
 
-import asyncio
 import sys
 from contextlib import contextmanager, suppress
 
@@ -12,6 +11,7 @@ from fencepost.application.database.scripts import sqlstate
 from fencepost.outbox.resource import AttemptStatus
 from fencepost.resources.postgres.connection import PostgresBounds
 
+from ...processes import run_process_async
 from ...servers.relay import relay_to
 from .support import DRIVERS, attempt, execute, outcome_of, pay, using
 
@@ -201,7 +201,7 @@ async def test_a_script_that_waits_lets_other_greenlets_run(bank):
         spawn(holder.commit)
         assert run_blocking(send(waiter, "SET lock_timeout = '20s'; SELECT pg_advisory_xact_lock(1)"))
     """
-    assert await (await asyncio.create_subprocess_exec(sys.executable, "-c", program)).wait() == 0
+    await run_process_async([sys.executable, "-c", program])
 
 
 def test_the_sqlstate_is_found_in_the_form_of_pg8000_and_a_circle_of_causes_ends():

@@ -1,7 +1,6 @@
 """Workers inside Django and Flask under real servers, and Django's connections after the database has dropped them."""
 
 import json
-import subprocess
 import sys
 from pathlib import Path
 
@@ -10,6 +9,7 @@ import pytest
 
 from fencepost.testing.cluster.local import free_peer_addresses
 
+from ...processes import run_process
 from ...servers.postgres import PostgresServer, postgres, postgres_server
 from .processes import WorkerProcess
 from .serving import execute, leader
@@ -123,7 +123,7 @@ def test_django_reconnects_in_a_node(project: Path, postgres: PostgresServer, mo
     monkeypatch.setenv("DJANGO_SETTINGS_MODULE", "settings")
     monkeypatch.setenv("FENCEPOST_WORKER_SECRET", "only-for-the-unused-view")
     command = [sys.executable, "-c", EMBEDDED, postgres.url, *free_peer_addresses(["peer", "client"]).values()]
-    done = subprocess.run(command, cwd=project, capture_output=True, text=True)
+    done = run_process(command, cwd=project, exits=None)
     assert done.stdout.split() == ["1"] * 4, done.stderr
 
 

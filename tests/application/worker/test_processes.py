@@ -4,7 +4,6 @@ import asyncio
 import os
 import signal
 import socket
-import subprocess
 import time
 from pathlib import Path
 from types import SimpleNamespace
@@ -19,6 +18,7 @@ from fencepost.resources.service import adapter
 from fencepost.resources.service.adapter import ServiceEffect
 from fencepost.testing.cluster.local import node_command
 
+from ...processes import run_process, run_process_async
 from ...project.tree import ROOT
 from ...resources.subjects import attempt_of, token
 from ...waiting import eventually_async
@@ -74,7 +74,7 @@ async def test_commands_survive_the_redeployment_and_the_crash_of_a_worker(tmp_p
 
         def status() -> str:
             command = [*node_command(), "status", "--endpoints", cluster.endpoints["n1"]]
-            done = subprocess.run(command, capture_output=True, text=True)
+            done = run_process(command, exits=None)
             return " ".join((done.stdout + done.stderr).split())
 
         async with cluster.client(timeout_s=60) as client:
@@ -186,7 +186,7 @@ async def test_node_sends_the_heads_of_its_lanes_together_and_reports_the_worker
             await client.resume("shop")
             assert [(await client.submit(command)).result for command in commands] == [b"1"] * 12
         status = [*node_command(), "status", "--endpoints", cluster.endpoints["n1"]]
-        done = await asyncio.to_thread(subprocess.run, status, capture_output=True, text=True)
+        done = await run_process_async(status, exits=None)
     assert (tmp_path / "calls").read_text().splitlines() == ["a0 b0 c0 d0", "a1 b1 c1 d1", "a2 b2 c2 d2"]
     assert "s ahead of the leader's" in " ".join((done.stdout + done.stderr).split())
 
@@ -208,7 +208,7 @@ def test_a_misconfigured_worker_refuses_to_start(tmp_path: Path, source: str, li
     with socket.create_server(("127.0.0.1", 0)) as taken:  # The port is taken, so even a faulty worker cannot listen.
         command = worker_command(listen.replace("PORT", str(taken.getsockname()[1])))
         command += ["--start-wait", "200ms"]
-        done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=60)
+        done = run_process(command, cwd=tmp_path, env=environment, exits=None)
     code = 1 if message == "cannot listen" else 2  # A supervisor should try again if the port is taken.
     assert (done.returncode, message in " ".join(done.stderr.split())) == (code, True), done.stderr
 

@@ -1,6 +1,6 @@
 """Runs a demo scenario and collects its output."""
 
-import asyncio
+import subprocess
 from pathlib import Path
 from typing import NamedTuple
 
@@ -9,6 +9,7 @@ from fencepost.cli.demo.run import run
 from fencepost.cli.output import Renderer
 from fencepost.testing.cluster.local import node_command
 
+from ...processes import run_process_async
 from ..running import environment
 
 
@@ -34,12 +35,9 @@ async def play(folder: Path, scenario: str, prelude: str) -> Run:
 
 async def run_command(folder: Path, *arguments: str) -> Run:
     """Run the demo through the command line, as a user would."""
-    process = await asyncio.create_subprocess_exec(
-        *node_command(), *arguments, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.STDOUT, env=environment()
-    )
-    output, _ = await process.communicate()
-    assert process.returncode is not None
-    return Run(process.returncode, output.decode(), folder)
+    command = [*node_command(), *arguments]
+    done = await run_process_async(command, exits=None, stderr=subprocess.STDOUT, env=environment())
+    return Run(done.returncode, done.stdout, folder)
 
 
 def processes_left(demo: Run) -> list[str]:

@@ -15,6 +15,7 @@ from fencepost.storage.backup.files import BackupLabel
 from fencepost.storage.backup.paths import BackupWriter
 from fencepost.testing import Cluster
 
+from ...processes import started
 from ..running import run
 
 SHOP = """
@@ -65,12 +66,9 @@ def held_open(path: Path, script: str):
     """Another process runs the script, and is killed at the end with its connection open."""
     program = "import sqlite3, sys; (db := sqlite3.connect(sys.argv[1])).executescript(sys.argv[2]); input('!')"
     arguments = [sys.executable, "-S", "-c", program, path, script]
-    with subprocess.Popen(arguments, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
-        try:
-            assert process.stdout.read(1) == b"!"
-            yield
-        finally:
-            process.kill()
+    with started(arguments, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+        assert process.stdout.read(1) == b"!"
+        yield
 
 
 def cli(*words, exits=0, **options) -> str:

@@ -18,6 +18,7 @@ from fencepost.server.config.cluster_files import client_address
 from fencepost.testing.cluster.local import free_peer_addresses
 
 from ...end_to_end.support import fencepost
+from ...processes import kill_async, start_process_async
 from ...waiting import eventually_async
 from ..running import environment
 from . import music_shop
@@ -40,13 +41,12 @@ class Shops:
         with (self.folder / f"{name}.log").open("ab") as log:
             words = sys.executable, music_shop.__file__, json.dumps(settings)
             options = {"cwd": self.folder, "env": environment(), "stdin": PIPE, "stdout": PIPE, "stderr": log}
-            process = self.running[name] = await asyncio.create_subprocess_exec(*words, **options)
+            process = self.running[name] = await start_process_async(words, **options)
         assert await process.stdout.readline()
 
     async def kill(self, *names: str) -> None:
         for process in [self.running.pop(name) for name in names]:
-            process.kill()
-            await process.communicate()
+            await kill_async(process)
 
     def send(self, name: str, *request):
         self.running[name].stdin.write(json.dumps(request).encode() + b"\n")

@@ -1,7 +1,6 @@
 """Databases that the import objects to, followed until a node serves them."""
 
 import sqlite3
-import subprocess
 import sys
 from contextlib import closing
 
@@ -9,6 +8,7 @@ import pytest
 
 from fencepost import ProposalRejected
 
+from ...processes import run_process
 from .support import cli, cluster_of, contents, database, dry_run, found, rows
 
 pytestmark = pytest.mark.slow
@@ -31,7 +31,7 @@ User.objects.create(username="INITIALLY DEFERRED").groups.add(Group.objects.crea
 
 @pytest.mark.parametrize("words", ["DEFERRABLE INITIALLY DEFERRED", "DEFERRABLE"], ids=["today", "from 0.7.0"])
 async def test_deferred_keys_of_a_django_database_stay_with_either_schema(tmp_path, words):
-    subprocess.run([sys.executable, "-c", DJANGO, file := tmp_path / "a.db"], check=True)
+    run_process([sys.executable, "-c", DJANGO, file := tmp_path / "a.db"])
     before, schema = file.read_bytes(), tmp_path / "schema.sql"
     text = dry_run(file)["schema"].replace("DEFERRABLE INITIALLY DEFERRED", words)
     if words == "DEFERRABLE":
@@ -52,7 +52,7 @@ async def test_deferred_keys_of_a_django_database_stay_with_either_schema(tmp_pa
 
 
 def test_schema_says_which_migrations_it_contains(tmp_path):
-    subprocess.run([sys.executable, "-c", DJANGO, file := tmp_path / "a.db"], check=True)
+    run_process([sys.executable, "-c", DJANGO, file := tmp_path / "a.db"])
     database(file, "CREATE TABLE alembic_version (version_num); INSERT INTO alembic_version VALUES ('it''s')")
     database(new := tmp_path / "new.db", dry_run(file)["schema"])
     history = "SELECT app, name, version_num FROM django_migrations, alembic_version ORDER BY 1, 2"

@@ -1,7 +1,6 @@
 """Whole simulated runs: seeds, initial states, single faults, determinism and shrinking."""
 
 import os
-import subprocess
 import sys
 from pathlib import Path
 
@@ -16,6 +15,7 @@ from fencepost.jepsen.proof.schedule import DISASTERS, SHORT, Focus, Scale, plan
 from fencepost.jepsen.rigs.proof.measures import measure
 
 from ...cli import running
+from ...processes import run_process
 
 pytestmark = pytest.mark.slow
 
@@ -41,9 +41,7 @@ for name in INITIAL_STATES:
 
 def digests(hash_seed: str) -> str:
     environment = {**os.environ, "PYTHONHASHSEED": hash_seed, "PYTHONPATH": str(ROOT / "src")}
-    done = subprocess.run(
-        [sys.executable, "-c", DIGESTS], env=environment, capture_output=True, text=True, check=True, timeout=100
-    )
+    done = run_process([sys.executable, "-c", DIGESTS], env=environment)
     return done.stdout
 
 

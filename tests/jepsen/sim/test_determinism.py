@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from ...processes import start_process
 from ...sources.recovering import working_shop
 from .observers import SECOND, running_world
 from .scripted_run import run_script
@@ -18,7 +19,7 @@ ROOT = Path(__file__).resolve().parents[3]
 
 def elsewhere(seed: int, hash_seed: str) -> subprocess.Popen[str]:
     """Start the same run in a subprocess, which prints its digest."""
-    return subprocess.Popen(
+    return start_process(
         [
             sys.executable,
             "-c",

@@ -1,7 +1,6 @@
 """A replay that gives other results than the first ones is a finding, and the node goes on."""
 
 import json
-import subprocess
 import sys
 
 import pytest
@@ -11,6 +10,7 @@ from fencepost import ProposalRejected, SqliteMachine
 from fencepost.api.machine import DismissFindings
 
 from ...embedded.upgrades import cli
+from ...processes import run_process
 from ...waiting import eventually_async
 from ..disk.support import simulated
 from .support import Dearer, Shop, Shops
@@ -155,7 +155,7 @@ async def test_after_a_kill_the_commands_show_the_finding_and_end_it(tmp_path):
     fleet = Shops(Dearer, folder=tmp_path)
     names = ("cluster_id", "node_id", "data_dir", "peer", "client")
     settings = json.dumps({name: str(getattr(fleet.settings_of("n1"), name)) for name in names})
-    index = int(subprocess.run([sys.executable, "-c", KILLED, settings], capture_output=True, check=False).stdout)
+    index = int(run_process([sys.executable, "-c", KILLED, settings], text=False, exits=None).stdout)
     async with fleet:
         await fleet.order("tea")
         replays = fleet.nodes["n1"]._started.server.replays

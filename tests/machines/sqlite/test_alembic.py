@@ -1,7 +1,6 @@
 """Alembic's revisions as migrations."""
 
 import sqlite3
-import subprocess
 import sys
 import textwrap
 from contextlib import closing
@@ -13,6 +12,7 @@ from sqlalchemy import MetaData
 from fencepost import ApplyContext, ConfigurationError, SqliteMachine, alembic_upgrade
 from fencepost.testing import Cluster, check_state_machine
 
+from ...processes import run_process
 from ...waiting import eventually_async
 from .support import CONTEXT, batch, column, opened
 
@@ -240,5 +240,5 @@ sys.modules["alembic"] = None
 from fencepost import alembic_upgrade, with_session
 with_session(print)
 alembic_upgrade("migrations", "first")"""
-    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
+    done = run_process([sys.executable, "-c", program], exits=None)
     assert "ConfigurationError: Alembic is not installed" in done.stderr

@@ -3,7 +3,6 @@
 import os
 import random
 import shutil
-import subprocess
 import sys
 import threading
 from contextlib import ExitStack, closing
@@ -14,6 +13,7 @@ import pytest
 from fencepost import StorageError
 from fencepost.machines.sqlite import database, files
 
+from ...processes import run_process
 from .support import CONTEXT, add, batch, column, make, opened
 
 ROWS = "SELECT k || ':' || length(v) FROM t"
@@ -55,7 +55,7 @@ def test_snapshot_keeps_sqlites_locks(machine, tmp_path):
         list(chunks)
     # Without the locks, this process would take itself for the last user, and delete the WAL.
     look = "import sqlite3; db = sqlite3.connect('db'); db.execute('SELECT * FROM t').fetchall(); db.close()"
-    subprocess.run([sys.executable, "-S", "-c", look], cwd=tmp_path, check=True)
+    run_process([sys.executable, "-S", "-c", look], cwd=tmp_path)
     assert (tmp_path / "db-wal").exists()
 
 

@@ -2,7 +2,6 @@
 
 import asyncio
 import sqlite3
-import subprocess
 import sys
 import threading
 import uuid
@@ -54,6 +53,7 @@ from fencepost.machines.sqlite.alchemy import defaults, sessions
 from fencepost.testing import check_state_machine
 from fencepost.testing.cluster.local import free_port
 
+from ...processes import run_process
 from .support import CONTEXT, batch, column, opened, written
 
 pytestmark = pytest.mark.slow
@@ -466,5 +466,5 @@ def test_sqlalchemy_is_needed_only_for_a_call():
 sys.modules["sqlalchemy"] = None
 from fencepost import SqliteMachine, with_session
 with_session(print)"""
-    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
+    done = run_process([sys.executable, "-c", program], exits=None)
     assert "ConfigurationError: SQLAlchemy is not installed" in done.stderr

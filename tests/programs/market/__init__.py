@@ -6,6 +6,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+from ...processes import run_process
 from ...project.tree import ROOT
 
 HERE = Path(__file__).parent
@@ -28,8 +29,7 @@ def python(folder: Path, *arguments: object, status: int = 0) -> str:
     variables = {"PYTHONPATH": os.pathsep.join(map(str, (ROOT / "src", folder)))}
     variables["DJANGO_SETTINGS_MODULE"] = "market.settings"
     line, options = [sys.executable, *map(str, arguments)], {"cwd": folder, "env": os.environ | variables}
-    done = subprocess.run(line, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=500, **options)
-    assert done.returncode == status, done.stdout
+    done = run_process(line, stderr=subprocess.STDOUT, timeout=500, exits=status, **options)
     return done.stdout
 
 
@@ -37,7 +37,7 @@ def releases(folder: Path) -> list[Path]:
     """The first release is what ``startproject`` makes. The second adds a migration, and the third its models."""
     first, second, third = (folder / f"release-{number}" for number in range(LATEST + 1))
     first.mkdir()
-    subprocess.run([sys.executable, "-m", "django", "startproject", "market", first], check=True)
+    run_process([sys.executable, "-m", "django", "startproject", "market", first])
     with (first / "market/settings.py").open("a") as settings:
         settings.write(_SETTINGS)
     (first / "shop").mkdir()

@@ -18,6 +18,7 @@ from fencepost.outbox.resource import AttemptStatus, Fence, Guarantee
 from fencepost.resources.postgres.adapter import PostgresResource
 from fencepost.resources.postgres.effect import PostgresEffect
 
+from ...processes import start_process
 from ...servers.postgres import PostgresServer, postgres, postgres_server
 from ...servers.program import running
 from ...servers.relay import relay_to
@@ -54,7 +55,7 @@ class Frozen:
     """A leader of term 1, stopped by SIGSTOP inside its transaction."""
 
     def __init__(self, url: str) -> None:
-        self.process = subprocess.Popen(
+        self.process = start_process(
             [sys.executable, str(CHILD), url, "1", "n1"],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
@@ -77,19 +78,10 @@ class Frozen:
         self.process.stdin.write("\n\n")
         self.process.stdin.flush()
 
-    def close(self) -> None:
-        self.process.kill()
-        self.process.wait()
-        for pipe in (self.process.stdin, self.process.stdout):
-            if pipe is not None:
-                pipe.close()
-
 
 @pytest.fixture
-def frozen(postgres: PostgresServer) -> Iterator[Frozen]:
-    child = Frozen(postgres.url)
-    yield child
-    child.close()
+def frozen(postgres: PostgresServer) -> Frozen:
+    return Frozen(postgres.url)
 
 
 def world(server: PostgresServer) -> list[str]:

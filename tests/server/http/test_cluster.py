@@ -6,7 +6,6 @@ import os
 import shutil
 import sqlite3
 import ssl
-import subprocess
 import sys
 from collections import Counter
 from contextlib import closing, suppress
@@ -17,6 +16,7 @@ import pytest_asyncio
 
 from fencepost.transport.address import parse_address
 
+from ...processes import run_process
 from ...waiting import eventually, eventually_async
 from .world import CREDIT, WAITS, HttpCluster, batch, events_until, problem, submit
 
@@ -34,8 +34,7 @@ async def cluster(tmp_path_factory):
 
 def run(folder, *command):
     path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
-    done = subprocess.run(command, cwd=folder, env={"PATH": path}, capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stdout + done.stderr
+    done = run_process(command, cwd=folder, env={"PATH": path})
     return done.stdout
 
 

@@ -1,7 +1,6 @@
 """A scope's token, checked in the user's own SQLite or PostgreSQL transaction or Redis pipeline."""
 
 import sqlite3
-import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, nullcontext
 
@@ -15,6 +14,7 @@ from fencepost.guards import environment_token, guard, guard_async
 from fencepost.outbox.resource import FenceMode
 
 from ...cli.running import run
+from ...processes import run_process
 from ...resources.sql_databases import lite, pg
 from ...servers.postgres import login_role, pgbouncer, postgres, postgres_server
 from ...servers.program import require
@@ -242,7 +242,7 @@ def test_postgres_refuses_a_stale_token_from_an_old_transaction_snapshot(url, le
 def test_the_guard_works_in_plain_sql_for_an_unprivileged_role_through_a_pooler(url, postgres):
     def psql(*commands):
         program = [require("psql", package="postgresql"), "-Xq", "-vVERBOSITY=sqlstate", pooled]
-        return subprocess.run([*program, *(f"-c{each}" for each in commands)], capture_output=True, text=True).stderr
+        return run_process([*program, *(f"-c{each}" for each in commands)], exits=None).stderr
 
     def write(*fields):
         return psql("BEGIN; SET LOCAL ROLE pg_monitor", f"SELECT fencepost_scopes.guard{fields}", WRITE, "COMMIT")

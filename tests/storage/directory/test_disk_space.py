@@ -1,7 +1,6 @@
 """A disk that fills up: the warning, releasing the reserve file, and recovery once space is freed."""
 
 import os
-import subprocess
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -20,6 +19,7 @@ from fencepost.storage.log.store import FileLogStore
 from fencepost.storage.reader import read_log
 from fencepost.testing.virtual.files.disk import SimDisk
 
+from ...processes import run_process
 from ..crashes import crash_at_every_step
 from ..world import ROOT, Log, entries, open_directory, opened, recover
 
@@ -306,11 +306,11 @@ def small_file_system(tmp_path: Path) -> Iterator[Path]:
     place = tmp_path / "small"
     place.mkdir()
     command = ["mount", "-t", "tmpfs", "-o", "size=3m", "tmpfs", os.fspath(place)]
-    made = subprocess.run(command, capture_output=True, text=True, check=False)
+    made = run_process(command, exits=None)
     if made.returncode:
         pytest.skip(f"a file system of 3 MiB cannot be mounted here (it takes root): {made.stderr.strip()}")
     yield place
-    subprocess.run(["umount", os.fspath(place)], check=True)
+    run_process(["umount", os.fspath(place)])
 
 
 def open_real(place: Path) -> Log:
@@ -356,7 +356,7 @@ def test_full_real_file_system_fails_cleanly_and_recovers(small_file_system: Pat
     assert "free space on the file system of" in refusal.value.next_step
     assert read_log(small_file_system / "n1").last_index == held
     ballast.unlink()
-    subprocess.run(["mount", "-o", "remount,size=8m", os.fspath(small_file_system)], check=True)
+    run_process(["mount", "-o", "remount,size=8m", os.fspath(small_file_system)])
     again = open_real(small_file_system)
     assert again.recovered.last_index == held
     assert again.store.status().reserve_held

@@ -22,6 +22,7 @@ from fencepost.storage.disk import RealDisk
 from fencepost.storage.reader import load_identity, read_log
 from fencepost.testing.virtual.files.disk import SimDisk
 
+from ...processes import started
 from ..world import FIRST, ROOT, entries, open_directory, opened, recover
 
 STATE_FILES = ("identity", "boot", "instances", "log/manifest")
@@ -226,7 +227,7 @@ def test_locked_directory_is_refused_and_the_error_names_the_locking_process(tmp
         "sys.stderr.write('open\\n'); sys.stderr.flush(); sys.stdin.read()\n"
     )
     source = Path(__file__).parents[3] / "src"
-    with subprocess.Popen(
+    with started(
         [sys.executable, "-c", program],
         stdin=subprocess.PIPE,
         stdout=subprocess.DEVNULL,
@@ -234,14 +235,10 @@ def test_locked_directory_is_refused_and_the_error_names_the_locking_process(tmp
         text=True,
         env={**os.environ, "PYTHONPATH": str(source)},
     ) as holder:
-        try:
-            assert holder.stderr is not None
-            assert holder.stderr.readline() == "open\n"
-            with pytest.raises(DirectoryLocked, match=rf"\(process {holder.pid}\)") as refusal:
-                open_directory(RealDisk(), root)
-            assert refusal.value.next_step
-        finally:
-            holder.kill()
+        assert holder.stderr.readline() == "open\n"
+        with pytest.raises(DirectoryLocked, match=rf"\(process {holder.pid}\)") as refusal:
+            open_directory(RealDisk(), root)
+        assert refusal.value.next_step
     open_directory(RealDisk(), root).close()
 
 

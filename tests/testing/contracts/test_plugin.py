@@ -1,13 +1,14 @@
 """The pytest plugin, tested by running pytest on a user's file in a subprocess."""
 
 import os
-import subprocess
 import sys
 import textwrap
 from importlib.metadata import entry_points
 from pathlib import Path
 
 import pytest
+
+from ...processes import run_process
 
 pytestmark = pytest.mark.slow
 
@@ -41,13 +42,11 @@ def run_pytest(folder: Path, text: str, *options: str) -> str:
     installed = {each.value: each.name for each in entry_points(group="pytest11")}
     named = [] if installed.pop(MODULE, None) else ["-p", MODULE]
     named += [f"-pno:{name}" for name in installed.values()]  # Other plugins take seconds to import.
-    run = subprocess.run(
+    run = run_process(
         [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", "--strict-markers", *named, *options],
         cwd=folder,
         env={**os.environ, "PYTHONPATH": str(ROOT / "src"), "COLUMNS": "160"},
-        capture_output=True,
-        text=True,
-        check=False,
+        exits=None,
     )
     return run.stdout + run.stderr
 
@@ -97,7 +96,7 @@ def test_plugin_imports_lazily() -> None:
         "print(*sorted(name for name in set(sys.modules) - before))"
     )
     environment = {**os.environ, "PYTHONPATH": str(ROOT / "src")}
-    run = subprocess.run([sys.executable, "-c", program], env=environment, capture_output=True, text=True, check=True)
+    run = run_process([sys.executable, "-c", program], env=environment)
     assert set(run.stdout.split()) == {"fencepost", "fencepost.testing", "fencepost.testing.contracts", MODULE}
 
 

@@ -1,7 +1,6 @@
 """``OutboxRunner`` and ``flush`` under Django's own test runner."""
 
 import os
-import subprocess
 import sys
 from contextlib import ExitStack
 
@@ -9,6 +8,7 @@ import pytest
 
 from fencepost.testing.cluster.local import free_peer_addresses
 
+from ...processes import run_process
 from ...servers.postgres import postgres, postgres_server  # noqa: F401 - fixtures
 
 pytestmark = pytest.mark.slow
@@ -112,7 +112,7 @@ def manage(tmp_path, request, kind):
 
     def manage(*words, answer=""):
         command = [sys.executable, "-m", "django", *words]
-        return subprocess.check_output(command, cwd=tmp_path, env=environment, input=answer, text=True, timeout=120)
+        return run_process(command, cwd=tmp_path, env=environment, input=answer).stdout
 
     manage("migrate")
     return manage

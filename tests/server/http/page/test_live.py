@@ -16,6 +16,7 @@ from fencepost.testing.cluster.local import node_command
 from ....cli.running import environment
 from ....deploy.files import alerts, dashboard_queries
 from ....end_to_end.support import credit
+from ....processes import kill_async, start_process_async
 from ....waiting import eventually_async
 from .site import MARKUP, running_site, shows, sign_in, visit
 
@@ -196,7 +197,7 @@ stage.Stage._healthy = lambda self: sorted(healthy(self), key=lambda node: not l
 """
     pipes = dict.fromkeys(("stdin", "stdout"), asyncio.subprocess.PIPE)
     command = (*node_command(prelude), "demo", "--open", "--keep", tmp_path)
-    demo = await asyncio.create_subprocess_exec(*command, env=environment(BROWSER="true"), **pipes)
+    demo = await start_process_async(command, env=environment(BROWSER="true"), **pipes)
     try:
         await demo.stdout.readuntil(b"Watch it live\n")
         await page.goto((await demo.stdout.readline()).split()[0].decode())
@@ -212,9 +213,7 @@ stage.Stage._healthy = lambda self: sorted(healthy(self), key=lambda node: not l
         output, _ = await demo.communicate(b"\n")
         assert demo.returncode == 0, output.decode()
     finally:
-        if demo.returncode is None:
-            demo.kill()
-            await demo.communicate()
+        await kill_async(demo)
 
 
 async def test_scheduled_commands_have_their_own_tab_and_due_time(page, site):
