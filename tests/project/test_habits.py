@@ -249,6 +249,6 @@ def test_a_detector_finds_a_planted_habit_and_accepts_its_remedy(detector: Detec
 def test_only_one_module_starts_the_processes_of_tests():
     starts = re.compile(r"\bsubprocess\.(Popen|run|call|check_\w+)[(,]|\bcreate_subprocess_\w+\(")
     found = {path.relative_to(ROOT / "tests") for path in files_of_the_tests() if starts.search(path.read_text())}
-    # These are programs of their own, which pytest does not run.
-    programs = ("compat/", "project/mutate/", "machines/disk/tight_volumes.py")
+    # These are, or hold the text of, programs that pytest does not run.
+    programs = ("compat/", "project/mutate/", "machines/disk/tight_volumes.py", "application/worker/test_processes.py")
     assert [path for path in map(str, found) if not path.startswith(programs)] == ["processes.py"]
