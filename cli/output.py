@@ -269,7 +269,11 @@ class Renderer:
 
 def drop_stdout() -> None:
     """Discard further output after a broken pipe."""
-    sys.stdout = open(os.devnull, "w", encoding="utf-8")  # noqa: SIM115 - lives as long as the process
+    nowhere = open(os.devnull, "w", encoding="utf-8")  # noqa: SIM115 - lives as long as the process
+    # The old stream flushes its buffer when it is finalised, and Python would print that failure.
+    with suppress(OSError):
+        os.dup2(nowhere.fileno(), sys.stdout.fileno())
+    sys.stdout = nowhere
 
 
 def buffer_stdout() -> None:

@@ -65,9 +65,10 @@ def run(program, **options):
 
 RAISING = """
 from fencepost.base.logs import get_logger
+ERROR = RuntimeError("hung up")
 def send():
     password = "sword" + "fish"
-    raise RuntimeError("hung up")
+    raise ERROR
 try:
     send()
 except RuntimeError:
@@ -87,7 +88,7 @@ NOISE = 'import logging, warnings; logging.getLogger("asyncio").error("a %s", "b
 )
 def test_a_traceback_goes_to_stderr_without_locals(setup):
     ran = run(setup + RAISING)
-    assert "in send\nRuntimeError\n" in ran.stderr
+    assert "in send\n    raise ERROR\nRuntimeError\n" in ran.stderr
     assert "hung up" not in ran.stderr
     assert "swordfish" not in ran.stderr
     assert ran.stdout == ""
