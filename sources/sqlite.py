@@ -235,6 +235,7 @@ class SqliteTable:
 
         if schema:
             raise ConfigurationError(f"source {self._name!r}: SQLite has no schemas", next_step="omit --schema")
+        self._thread.submit(self._connection.drop)
         self._connection = self._connect(busy_timeout_ms=_CREATE_TIMEOUT_MS)
         return Location("fencepost_outbox", migrated=await self._transact(work, write=True, create=True))
 
