@@ -143,7 +143,7 @@ def _cooperative_loop() -> asyncio.AbstractEventLoop:
     return asyncio.SelectorEventLoop(Selector())
 
 
-_PUT_ASIDE: dict[object, tuple[asyncio.AbstractEventLoop | None, Any]] = {}
+_PUT_ASIDE: dict[object, tuple[asyncio.AbstractEventLoop | None, object, Any]] = {}
 """For each loop's greenlet: its asyncio state while it is suspended, and that of the other greenlets while it runs."""
 _TRACED: set[object] = set()
 """The main greenlet of each real thread whose switches are traced."""
@@ -153,8 +153,8 @@ _TRACED: set[object] = set()
 def _hidden_from_other_greenlets() -> Iterator[None]:
     """Give the current greenlet an asyncio state of its own.
 
-    asyncio records the running loop for each real thread, which all greenlets share. Every request would therefore seem
-    to run inside our loop: Django would refuse its queries, and no second loop could start.
+    asyncio records the running loop and task for each real thread, which all greenlets share. Every request would
+    therefore seem to run inside our loop: Django would refuse its queries, and no second loop could run a task.
     """
     greenlet = sys.modules["greenlet"]
     main = current = greenlet.getcurrent()
@@ -172,7 +172,7 @@ def _hidden_from_other_greenlets() -> Iterator[None]:
         _TRACED.add(main)
         earlier = greenlet.gettrace()
         greenlet.settrace(switched)
-    _PUT_ASIDE[current] = None, (None, None)
+    _PUT_ASIDE[current] = None, None, (None, None)
     _swap_state(current)
     try:
         yield
@@ -182,7 +182,13 @@ def _hidden_from_other_greenlets() -> Iterator[None]:
 
 
 def _swap_state(greenlet: object) -> None:
-    loop, generator_hooks = _PUT_ASIDE[greenlet]
-    _PUT_ASIDE[greenlet] = asyncio._get_running_loop(), sys.get_asyncgen_hooks()
+    loop, task, generator_hooks = _PUT_ASIDE[greenlet]
+    _PUT_ASIDE[greenlet] = asyncio._get_running_loop(), _swap_task(None), sys.get_asyncgen_hooks()
     asyncio._set_running_loop(loop)
+    _swap_task(task)
     sys.set_asyncgen_hooks(*generator_hooks)
+
+
+def _swap_task(task: object) -> object:
+    loop = asyncio._get_running_loop()
+    return None if loop is None else asyncio.tasks._swap_current_task(loop, task)  # type: ignore[attr-defined]
