@@ -13,7 +13,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self
 
-from ..application import web_servers as hosts
+from ..application import web_servers
 from ..application.outbox import Outbox
 from ..application.runtimes import Runtime, runtime_on
 from ..base.errors import ConfigurationError, DirectoryEmpty, DirectoryLocked, FencepostError
@@ -100,7 +100,7 @@ class SingleNode:
         # The application's connection pools belong to its loop, so handlers that use them must run there too.
         entering = self._enter(runtime_on(asyncio.get_running_loop()))
         try:
-            hosts.outlast_hypercorn(self.stop)
+            web_servers.outlast_hypercorn(self.stop)
             await asyncio.shield(asyncio.wrap_future(entering))
         except BaseException:
             with suppress(FencepostError):
@@ -119,17 +119,17 @@ class SingleNode:
         The parent process of a server or reloader leaves the node to its children, and logs ``node_start_deferred``.
         A command such as ``migrate`` starts no node while it loads the application, and logs ``node_start_skipped``.
         """
-        hosts.start_where_served(hosts.Start(self._data_dir, self._start_here, self.stop, self._is_active))
+        web_servers.start_where_served(web_servers.Start(self._data_dir, self._start_here, self.stop, self._is_active))
         return self
 
     def _is_active(self) -> bool:
         return self._task is not None and not self._stopping.is_set()
 
     def _start_here(self) -> None:
-        hosts.load_django_urls()
+        web_servers.load_django_urls()
         entering = self._enter(runtime_on("own"))
         try:
-            hosts.stop_before_exit(self.stop)
+            web_servers.stop_before_exit(self.stop)
             entering.result()
         except BaseException:
             self.stop()
@@ -190,7 +190,7 @@ class SingleNode:
 
     async def _supervise(self) -> None:
         stopping = asyncio.create_task(self._stopping.wait())
-        with hosts.offering_to_parent(self._data_dir):
+        with web_servers.offering_to_parent(self._data_dir):
             while self.node is not None or not stopping.done():
                 try:
                     if self.node is not None:
@@ -205,7 +205,7 @@ class SingleNode:
                     await asyncio.wait([stopping], timeout=AFTER_FAILURE_S)
 
     def _is_wanted(self) -> bool:
-        if not self._stopping.is_set() and hosts.hands_over(self._data_dir):
+        if not self._stopping.is_set() and web_servers.hands_over(self._data_dir):
             self._stopping.set()
         return not self._stopping.is_set()
 

@@ -32,15 +32,15 @@ async def app(scope, receive, send):
 IN_MAIN_ONLY = """
 if __name__ == "__main__":
     import uvicorn
-    from fencepost.application.web_servers import frameworks
+    from fencepost.application import web_servers
 
-    def hands_over(data_dir, decide=frameworks.hands_over):
+    def hands_over(data_dir, decide=web_servers.hands_over):
         a_worker_serves = pathlib.Path("serving").exists()
         if (decision := decide(data_dir)) or a_worker_serves:
             logging.info("the parent keeps the node: %s", not decision and single.node is not None)
         return decision
 
-    frameworks.hands_over = hands_over
+    web_servers.hands_over = hands_over
     single.start()
     uvicorn.run("app:app", uds="app.sock", workers=2, timeout_worker_healthcheck=60)
 """

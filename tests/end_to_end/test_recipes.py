@@ -295,7 +295,7 @@ def test_a_second_sigterm_does_not_cut_off_a_handler_in_a_worker_of_hypercorn(si
 # The worker stays in the hook that starts its node until the master's signal has reached it.
 HOLD = """
 import pathlib, signal, time, uwsgi
-from fencepost.application.web_servers import frameworks
+from fencepost.application import web_servers
 
 def hold(*_):
     pathlib.Path("starting").touch()
@@ -304,7 +304,7 @@ def hold(*_):
 
 uwsgi.atexit = lambda: uwsgi.worker_id() and pathlib.Path("own-hook").touch()
 """
-BEFORE_THE_NODE = "frameworks.load_django_urls = hold"
+BEFORE_THE_NODE = "web_servers.load_django_urls = hold"
 IN_THE_PATCHES = "import gevent.events; gevent.events.subscribers.append(hold)"
 # This thread does not block the signal, so Python raises KeyboardInterrupt in the hook.
 BESIDE_A_THREAD = """
@@ -315,7 +315,7 @@ def hold(*_):
         time.sleep(0.02)  # Only the exception ends this loop.
 start_node = uwsgi.post_fork_hook
 uwsgi.post_fork_hook = lambda: (threading.Thread(target=threading.Event().wait, daemon=True).start(), start_node())
-frameworks.load_django_urls = hold
+web_servers.load_django_urls = hold
 """
 
 

@@ -6,7 +6,7 @@ from django.apps import AppConfig
 from django.conf import settings
 from django.db.models.signals import post_migrate, pre_migrate
 
-from ..application import web_servers as hosts
+from ..application import web_servers
 from .syncdb import create_tables
 
 
@@ -21,5 +21,5 @@ class FencepostConfig(AppConfig):  # type: ignore[misc]  # Django has no types.
             signal.connect(create_tables, sender=self)
         for alias, database in settings.DATABASES.items():  # A test that changes INSTALLED_APPS calls this again.
             self.database_names.setdefault(alias, str(database.get("NAME", "")))
-        if hosts.is_reloader_parent():  # This process never imports wsgi.py.
-            hosts.spare_child()
+        if web_servers.is_reloader_parent():  # This process never imports wsgi.py.
+            web_servers.spare_child()
