@@ -184,7 +184,9 @@ class RaftLoop:
     def fail(self, error: BaseException) -> None:
         """Stop the node. Only the first error is kept."""
         if not self.failed.done():
-            code, raised = (error.code, None) if isinstance(error, FencepostError) else (type(error).__name__, error)
+            code, raised = (
+                (error.code, error.__cause__) if isinstance(error, FencepostError) else (type(error).__name__, error)
+            )
             _LOG.error("node failed", error=error, code=code, exc_info=raised)
             self.failed.set_result(error)
         self.stop()

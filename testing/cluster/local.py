@@ -19,7 +19,7 @@ import uuid
 import weakref
 from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
-from typing import Any, Self
+from typing import Any, Self, overload
 
 from ...base.errors import CheckFailed, ConfigurationError, FencepostError
 from ...client.api import Client
@@ -122,9 +122,11 @@ def _hold(held: contextlib.ExitStack, port: int) -> bool:
     return True
 
 
-async def until[T](
-    look: Callable[[], Awaitable[T | None] | T | None], *, within_s: float, what: str, interval_s: float = POLL_S
-) -> T:
+@overload
+async def until[T](look: Callable[[], Awaitable[T | None]], *, within_s: float, what: str) -> T: ...
+@overload
+async def until(look: Callable[[], bool], *, within_s: float, what: str) -> bool: ...
+async def until(look: Callable[[], Any], *, within_s: float, what: str, interval_s: float = POLL_S) -> Any:
     """Poll ``look``, a plain or an async function, until it returns a true value. Raises CheckFailed on timeout."""
     deadline = time.monotonic() + within_s
     while True:

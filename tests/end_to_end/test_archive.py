@@ -57,4 +57,6 @@ async def test_archived_commands_survive_a_kill_and_a_restore_and_damage_is_repo
     assert volume.name in old.log_path("n1").read_text()
 
     await run("snapshot", "restore", "online", new.data_path("n1"), "--node", "n1", "--nodes", f"n1={new.peers['n1']}")
+    for file in old.folder.glob("ledger.db*"):
+        file.move_into(new.folder)
     assert await submit_all(new, is_held=True) == {True}

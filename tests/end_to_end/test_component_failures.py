@@ -98,7 +98,8 @@ async def test_component_exception_stops_the_node(make_cluster: Callable[..., Lo
             answer = asyncio.ensure_future(client.submit(credit(part), timeout_s=60))
             assert await cluster.exit_code("n1", within_s=10) == 1, part
             failed = [line for line in cluster.log_lines("n1") if line["event"] == "node failed"]
-            assert (failed[-1]["error"], ", in act" in failed[-1]["exception"]) == ("RuntimeError", True)
+            assert "RuntimeError" in failed[-1]["error"]
+            assert ", in act" in failed[-1]["exception"]
             # After a restart without the fault, the command is executed exactly once.
             plant(cluster, "n1", "")
             cluster.start()

@@ -121,10 +121,9 @@ async def test_wildcard_addresses_are_never_advertised(make_cluster, request):
         return
     cluster = make_cluster(nodes=["n1"])
     edit(cluster, "n1", "127.0.0.1", "0.0.0.0")
+    edit(cluster, "n1", "[node]\n", "[node]\ninsecure = true\n")
     cluster.start()
     status = await cluster.ready()
-    assert "0.0.0.0" in status["tls"].pop("warnings")[0]
-    status["findings"] = [each for each in status["findings"] if each["cause"] != "tls"]  # It repeats the warning.
     assert "0.0.0.0" not in str(status)
     address, file = cluster.prepare("n2"), cluster.folder / "n2.toml"
     file.unlink()

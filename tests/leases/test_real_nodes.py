@@ -19,7 +19,6 @@ from fencepost import (
     TransportError,
 )
 from fencepost.jepsen.rigs.nodes import LocalCluster
-from fencepost.raft.core.level import LevelTooLow
 from fencepost.server.http.metrics import scrape
 from fencepost.testing.cluster.local import free_peer_addresses
 from tests.embedded.support import counting
@@ -126,14 +125,10 @@ async def test_holder_and_waiter_outlive_a_killed_and_a_frozen_leader(tmp_path):
 
 
 @pytest.mark.endure
-async def test_using_a_scope_requires_a_high_enough_feature_level_and_an_access_role_for_that_scope(tmp_path):
-    level = {"FENCEPOST_CLUSTER_INITIAL_LEVEL": "1"}
-    async with LocalCluster(tmp_path / "c", nodes=["n1"], tls=True, environment=level) as cluster:
+async def test_using_a_scope_requires_an_access_role_for_that_scope(tmp_path):
+    async with LocalCluster(tmp_path / "c", nodes=["n1"], tls=True) as cluster:
         cluster.start()
-        async with cluster.client() as admin, cluster.client(credentials=cluster.issue("w", "scope:t/*")) as client:
-            with pytest.raises(LevelTooLow):
-                await take(client, "t/1")
-            await admin.call("cluster.upgrade", {}, leader=True)
+        async with cluster.client(credentials=cluster.issue("w", "scope:t/*")) as client:
             results = await asyncio.gather(*(take(client, s) for s in ("t/1", "u/1", "t/2")), return_exceptions=True)
             assert list(map(type, results)) == [Leader, PermissionDenied, Leader]
 

@@ -176,6 +176,7 @@ def test_sqlite_store_is_compared_with_etcd() -> None:
 def test_another_checkout_is_measured_with_its_own_code(tmp_path: Path) -> None:
     package = tmp_path / "other/src/fencepost"
     package.mkdir(parents=True)
+    (tmp_path / "other/benchmarks").symlink_to(ROOT / "benchmarks")
     own = ROOT / "src/fencepost/__init__.py"
     marker = f"open({str(tmp_path / 'imported')!r}, 'a').write('.')"
     (package / "__init__.py").write_text(f"{own.read_text()}\n__path__[:] = [{str(own.parent)!r}]\n{marker}\n")
