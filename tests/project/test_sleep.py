@@ -9,7 +9,6 @@ from .tree import ROOT, files_of_the_tests
 
 ALLOWED: dict[str, str] = {
     "tests/waiting.py::eventually": "the one place that polls: other processes give no event to wait for",
-    "tests/waiting.py::eventually_async": "the same inside a loop",
     "tests/cli/nodes.py::pay": "an effect that does not return until the test releases it",
     "tests/testing/virtual/test_loop.py::work": "on virtual time: that the loop can sleep is what is tested",
     "tests/testing/virtual/test_loop.py::other": "the same, by the other task of that test",
