@@ -56,7 +56,9 @@ async def test_run_detects_a_fault_planted_in_the_nodes(folder: Path, monkeypatc
         # A command can overtake only while another of its lane is running. With many lanes, a run as short as this one
         # may never have two such commands.
         monkeypatch.setattr(workload, "LANES", 2)
-    outcome = await play(folder, commands=2200, seed=3, prelude=prelude, schedule=("kills", "freezes") * 3)
+    # A stale write shows only if a frozen leader wakes after its successor has written, which not every freeze brings.
+    schedule = ("freezes",) * 8 if prelude == NO_FENCE else ("kills", "freezes") * 3
+    outcome = await play(folder, commands=2200, seed=3, prelude=prelude, schedule=schedule)
     assert violated in outcome.verdict.violations, outcome.report
     assert conclude(outcome, lambda line: None) == 1
 
