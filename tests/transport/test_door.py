@@ -24,7 +24,9 @@ def connect():
         family = socket.AF_INET6 if ":" in listen else socket.AF_INET
         try:
             server = stack.enter_context(socket.create_server((listen, 0), family=family))
-            caller = stack.enter_context(socket.create_connection((dial, server.getsockname()[1])))
+            # Without a bind, the caller may share its port with other connections, and no test could listen there.
+            address = dial, server.getsockname()[1]
+            caller = stack.enter_context(socket.create_connection(address, source_address=("", 0)))
         except OSError:
             if ":" not in listen + dial:
                 raise
