@@ -1,7 +1,8 @@
 """Resources and their fences."""
 
-from msgspec import Struct
+from msgspec import Struct, field
 
+from ..base.field_kinds import FieldKinds, unknown_kinds
 from ..base.principal import READ, SUBMIT, Principal
 from ..base.replies import Token
 from ..base.shapes import Shape
@@ -36,20 +37,25 @@ class EffectFields(Struct):
     """`required` has the dotted names that every payload needs. It is empty if the node does not know of any.
 
     `shapes` describes the handler's type, if that takes no other fields. `may_wait` is false if no such field can keep
-    a command or its follow-up waiting.
+    a command or its follow-up waiting. `kinds` says what the effect takes each field as, with the empty name for all
+    others. A field that it does not cover is not read.
     """
 
     required: list[str]
     shapes: list[Shape] = []
     may_wait: bool = False
+    kinds: FieldKinds = field(default_factory=unknown_kinds)
 
 
 @method("resource.fields", READ)
 class GetEffectFields(Request[EffectFields]):
-    """The fields that an effect takes from a payload."""
+    """The fields that an effect takes from a payload. A caller that may submit to the resource needs no other right."""
 
     resource: str
     effect: str
+
+    def view_for(self, principal: Principal) -> View | None:
+        return dict if principal.may(SUBMIT, self.resource) else None
 
 
 class Candidate(Struct, array_like=True):

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from ..base.errors import ConfigurationError
+from ..base.field_kinds import FieldKinds
 from ..base.settings import Document, format_duration
 from ..base.shapes import Shape
 from ..base.times import Duration, duration_ns
@@ -23,6 +24,7 @@ from ..resources.python.adapter import HORIZON_NS, Handler, PythonEffect
 from ..sources.settings import SourceSettings, read_sources
 from .annotations import required_fields
 from .effects import Effect
+from .type_kinds import kinds_of_type
 
 HANDLER_TIMEOUT_S = 30.0
 
@@ -135,6 +137,11 @@ class _TypedEffect(PythonEffect):
 
     def _required_fields(self) -> list[str]:
         return required_fields(self.effect.payload)
+
+    def _field_kinds(self) -> FieldKinds:
+        with suppress(Exception):  # An unfinished Pydantic model raises. Its commands report that.
+            return kinds_of_type(self.effect.payload)
+        return super()._field_kinds()
 
     def _is_typed(self) -> bool:
         return self.effect.payload not in (Any, object, dict, dict[str, Any])

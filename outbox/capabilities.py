@@ -6,6 +6,7 @@ from types import MappingProxyType
 from typing import Any, NamedTuple, cast
 
 from ..base.errors import ConfigurationError, ResourceUnavailable
+from ..base.field_kinds import OTHERS, FieldKinds, unknown_kinds
 from ..base.shapes import Shape
 from ..base.token import FencingToken
 from .resource import Attempt, Guarantee, QueryStatus, Resource
@@ -80,7 +81,11 @@ class Capabilities:
 
     def _required_fields(self, effect: str) -> Iterable[str]:
         """The dotted names without which no payload fits this effect, as far as they are known. For any thread."""
-        return ()
+        return self._field_kinds(effect).keys() - {OTHERS}
+
+    def _field_kinds(self, effect: str) -> FieldKinds:
+        """What the effect takes each field as. For any thread."""
+        return unknown_kinds()
 
     def _shapes(self, effect: str) -> list[Shape]:
         """The fields that the effect's handler takes. Empty if it takes any, or that is unknown. For any thread."""

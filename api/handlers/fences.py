@@ -5,6 +5,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 
 from ...base.errors import CommandInvalid, ModeUnsupported, NotFound, NotLeader
+from ...base.field_kinds import unknown_kinds
 from ...base.logs import get_logger
 from ...base.replies import Reply, Token
 from ...outbox.capabilities import capabilities, open_resource
@@ -54,7 +55,8 @@ class FenceCalls:
         fields = resource._required_fields(request.effect) if is_built else ()
         shapes = resource._shapes(request.effect) if is_built else []
         may_wait = bool(shapes) or resource._has_workers or request.effect in definition.on_end
-        reply(EffectFields(sorted(fields), shapes, may_wait), None)
+        kinds = resource._field_kinds(request.effect) if is_built else unknown_kinds()
+        reply(EffectFields(sorted(fields), shapes, may_wait, kinds), None)
 
     @serves(GetFences)
     def fences(self, request: GetFences, reply: Reply[Fences]) -> None:

@@ -127,7 +127,7 @@ class CallHandler:
         if call.action == "describe":
             effects = {} if runner is None else runner.effects
             described = {
-                name: EffectDescription(protocol.seconds_of(each.timeout_ns), each._shapes())
+                name: EffectDescription(protocol.seconds_of(each.timeout_ns), each._shapes(), each._field_kinds())
                 for name, each in effects.items()
             }
             ledger = isinstance(runner, DatabaseRunner)

@@ -12,6 +12,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from ...base.errors import Outcome
+from ...base.field_kinds import FieldKinds, kinds_of
 from ...base.token import FencingToken
 from ...base.values import encode
 from ...outbox.capabilities import Binding
@@ -59,8 +60,8 @@ class FileResource(BoundedAdapter):
         self._first_use = FirstUse(self.name, Guarantee.FENCED)
         self._thread = ResourceThread(self.name)
 
-    def _required_fields(self, effect: str) -> set[str]:
-        return {name for step in self._steps[effect] for name in step.required_fields()}
+    def _field_kinds(self, effect: str) -> FieldKinds:
+        return kinds_of(use for step in self._steps[effect] for use in step.field_kinds().items())
 
     async def _try_binding(self, effect: str, attempts: Sequence[Attempt]) -> Binding:
         return await try_each(lambda each: [step.bind(Values(each)) for step in self._steps[effect]], attempts)

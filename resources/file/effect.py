@@ -8,13 +8,14 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from ...base.field_kinds import FieldKinds
 from ...base.private_files import modes_within
 from ...base.settings import setting
 from ...outbox.resource import Attempt
 from ..common.errors import unusable
 from ..common.shared_settings import STEPS
 from ..common.templates.escaping import document, file_name
-from ..common.templates.template import NotBindable, Template, Values, required_fields
+from ..common.templates.template import NotBindable, Template, Values, field_kinds
 from .calls import Calls
 
 STATE_FOLDER = ".fencepost"
@@ -55,8 +56,8 @@ class Step:
         except ValueError as error:
             raise unusable(resource, effect, "steps are", error) from error
 
-    def required_fields(self) -> set[str]:
-        return required_fields(self._path, self._content)
+    def field_kinds(self) -> FieldKinds:
+        return field_kinds(self._path, self._content)
 
     def bind(self, values: Values) -> tuple[str, bytes]:
         """Fill in the step's path and content from the payload. Raises :class:`NotBindable`."""

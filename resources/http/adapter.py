@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 from urllib.parse import urljoin
 
 from ...base.errors import ModeRefused
+from ...base.field_kinds import FieldKinds
 from ...base.metadata import TRACE_KEYS, trace_context
 from ...base.token import FencingToken
 from ...base.values import parse
@@ -124,8 +125,8 @@ class HttpResource(LocalFenceAdapter):
 
     # -- the port ------------------------------------------------------------------------------------
 
-    def _required_fields(self, effect: str) -> set[str]:
-        return self._templates[effect].required_fields()
+    def _field_kinds(self, effect: str) -> FieldKinds:
+        return self._templates[effect].field_kinds()
 
     async def _try_binding(self, effect: str, attempts: Sequence[Attempt]) -> Binding:
         def build(attempt: Attempt) -> None:

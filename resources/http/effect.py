@@ -5,12 +5,13 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import NamedTuple
 
+from ...base.field_kinds import FieldKinds
 from ...base.settings import TEXT, Kind, choice, setting
 from ...outbox.resource import Attempt
 from ..common.errors import unusable
 from ..common.http.client import charset_of
 from ..common.templates.escaping import document, url
-from ..common.templates.template import NotBindable, Template, Values, required_fields
+from ..common.templates.template import NotBindable, Template, Values, field_kinds
 from .form import FormTemplate, is_form
 from .headers import HEADERS, as_sent
 
@@ -71,8 +72,8 @@ class RequestTemplate:
         except ValueError as error:
             raise unusable(resource, effect, "request is", error) from error
 
-    def required_fields(self) -> set[str]:
-        return required_fields(self._path, self._body, *(value for _, value in self._headers))
+    def field_kinds(self) -> FieldKinds:
+        return field_kinds(self._path, self._body, *(value for _, value in self._headers))
 
     def bind(self, attempt: Attempt) -> Request:
         """Build the request for an attempt. Raises :class:`NotBindable` if the payload does not fit."""

@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import TYPE_CHECKING, Any
 
+from ...base.field_kinds import FieldKinds
 from ...base.metadata import trace_context
 from ...base.settings import format_duration
 from ...base.token import FencingToken
@@ -67,8 +68,8 @@ class NatsResource(LocalFenceAdapter):
         self._size_limit = (0, "")
         """The size of the largest message that can be stored, and the name of the setting that limits it."""
 
-    def _required_fields(self, effect: str) -> set[str]:
-        return self._templates[effect].required_fields()
+    def _field_kinds(self, effect: str) -> FieldKinds:
+        return self._templates[effect].field_kinds()
 
     async def _try_binding(self, effect: str, attempts: Sequence[Attempt]) -> Binding:
         """Check the attempts against the stream's subjects and limits as they were last read, at the claim or later."""

@@ -7,9 +7,10 @@ from typing import Any
 from urllib.parse import quote
 
 from ...base.errors import ConfigurationError
+from ...base.field_kinds import FieldKinds
 from ...outbox.resource import Attempt
 from ..common.templates.escaping import document
-from ..common.templates.template import NotBindable, Template, Values, required_fields
+from ..common.templates.template import NotBindable, Template, Values, field_kinds
 
 SUBJECT_BYTES_MAX = 2048
 """The longest subject allowed. By default, a server disconnects a client whose protocol line exceeds 4 KiB."""
@@ -28,8 +29,8 @@ class MessageTemplate:
         except ValueError as error:
             raise ConfigurationError(f"resource {resource!r}, effect {effect!r}: {error}") from None
 
-    def required_fields(self) -> set[str]:
-        return required_fields(self._subject, self._body)
+    def field_kinds(self) -> FieldKinds:
+        return field_kinds(self._subject, self._body)
 
     def bind(self, attempt: Attempt) -> tuple[str, bytes]:
         """Fill in the subject and body for an attempt. Raises :class:`NotBindable`."""

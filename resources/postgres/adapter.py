@@ -14,6 +14,7 @@ from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from ...base.errors import FenceError
+from ...base.field_kinds import FieldKinds
 from ...base.logs import get_logger
 from ...base.token import FencingToken
 from ...outbox.capabilities import Binding, Success
@@ -117,8 +118,8 @@ class PostgresResource(LedgerAdapter):
 
     # -- the port ------------------------------------------------------------------------------------
 
-    def _required_fields(self, effect: str) -> set[str]:
-        return self._statements[effect].required_fields()
+    def _field_kinds(self, effect: str) -> FieldKinds:
+        return self._statements[effect].field_kinds()
 
     async def _try_binding(self, effect: str, attempts: Sequence[Attempt]) -> Binding:
         return await Trial(self._statements[effect], attempts, self._read_only_turn).run()

@@ -13,13 +13,11 @@ _TOKENS = re.compile(
     r"|(?<!\.)\b(?P<keyword>case|when|then|else|end)\b|(?P<function>\w*)\(|\w+|\S",
     re.IGNORECASE | re.DOTALL,
 )
-_KEEP_TEXT = frozenset(
-    {
-        *("", "cast", "nullif", "coalesce", "trim", "btrim", "ltrim", "rtrim", "lower", "upper", "concat", "left"),
-        *("right", "replace", "regexp_replace", "translate", "split_part", "substr", "substring", "unnest"),
-        "string_to_array",
-    }
+_EDITING = (
+    *("btrim", "ltrim", "rtrim", "concat", "left", "right", "replace", "regexp_replace", "translate", "split_part"),
+    *("substr", "substring", "unnest", "string_to_array"),
 )
+_KEEP_TEXT = frozenset({"", "cast", "nullif", "coalesce", "trim", "lower", "upper", *_EDITING})
 """The functions whose result can be the text of an argument. The empty name stands for plain parentheses."""
 _BRANCHES = frozenset({"when", "then", "else"})
 
@@ -55,6 +53,11 @@ def conversions_of(sql: str) -> Iterator[tuple[int, str]]:
             yield from ((number, name) for number in parameters)
         if calls[-1][0] != "when":  # A condition's text is not the result of its CASE, so it may be any word.
             calls[-1][1].update(operand)
+
+
+def edits_text(sql: str) -> bool:
+    """Whether the statement may change a text before it converts it, and so expects a format of its own."""
+    return "||" in sql or any((token["function"] or "").lower() in _EDITING for token in _TOKENS.finditer(sql))
 
 
 def expected_texts(sql: str, number: int) -> frozenset[str]:

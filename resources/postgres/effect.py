@@ -4,21 +4,23 @@ import re
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
+from itertools import repeat
 from typing import Any
 
 from ...base.errors import ConfigurationError
+from ...base.field_kinds import FieldKinds
 from ...base.settings import SQL, setting
 from ...outbox.resource import Attempt
 from ..common.errors import unusable
 from ..common.sql.named_parameters import number_parameters
-from ..common.sql.values import parameters_of, required_fields, result_keys, result_of
+from ..common.sql.values import field_kinds, parameters_of, result_keys, result_of
 from .connection import Session
-from .conversions import conversions_of, expected_texts
+from .conversions import conversions_of, edits_text, expected_texts
 from .errors import Cause, cause_of
 from .plans import ScaleProbe, plan_of, targets_of
 from .run import Runs
 from .tables import SCHEMA_NAME
-from .values import Type, fit, is_text, type_of
+from .values import Type, fit, is_text, kind_of, type_of
 
 _STATEMENTS = ("INSERT", "UPDATE", "DELETE", "MERGE", "SELECT", "WITH")
 _PARAMETER = re.compile(r"(?:parameter|query argument) \$(\d+)")
@@ -119,8 +121,10 @@ class Statement:
         """The tables that the statement modifies directly, not through triggers or functions. Raises server errors."""
         return targets_of(await plan_of(connection, self.sql, [None] * len(self._names)))
 
-    def required_fields(self) -> set[str]:
-        return required_fields(self._names)
+    def field_kinds(self) -> FieldKinds:
+        """Any thread may call this."""
+        kinds = [kind_of(each, is_edited=edits_text(self.sql)) for each in self._types]
+        return field_kinds(zip(self._names, kinds or repeat("unknown"), strict=False))
 
     def bind(self, attempt: Attempt) -> list[Any]:
         """The values of ``$1``, ``$2`` … Raises :class:`NotBindable`, naming what is missing or does not fit."""

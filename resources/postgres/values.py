@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from ...base.field_kinds import FieldKind
 from ...base.logs import get_logger
 from ...base.values import as_decimal, encode, json_or_text
 from ..common.sql.values import NUMBER_TEXT, keeps_digits, misfit
@@ -156,6 +157,17 @@ async def type_of(connection: Any, oid: int, name: str = "") -> Type:
 def is_text(wanted: Type) -> bool:
     """Whether this is a type for text, or an array of one."""
     return wanted.name.removesuffix("[]") in _STRINGS
+
+
+def kind_of(wanted: Type, *, is_edited: bool = False) -> FieldKind:
+    """What the SQL takes a parameter as. ``is_edited`` says that it may change a text before converting it."""
+    if wanted.converted_to:
+        return "unknown" if is_edited else kind_of(wanted.converted_to[0])
+    if wanted.name in _INTEGERS:
+        return "integer"
+    if wanted.name in ("numeric", "float4", "float8", "money"):
+        return "number"
+    return "date" if wanted.name in ("date", "timestamp", "timestamptz") else "text"
 
 
 def fit(name: str, value: Any, wanted: Type) -> Any:

@@ -5,6 +5,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from ...base.errors import ConfigurationError
+from ...base.field_kinds import FieldKinds
 from ...base.shapes import Shape
 from ...base.token import FencingToken
 from ...outbox.capabilities import Binding
@@ -71,6 +72,9 @@ class PythonResource(HandlerAdapter):
 
     def _required_fields(self, effect: str) -> list[str]:
         return self._runner.effects[effect]._required_fields()
+
+    def _field_kinds(self, effect: str) -> FieldKinds:
+        return self._runner.effects[effect]._field_kinds()
 
     def _shapes(self, effect: str) -> list[Shape]:
         return self._runner.effects[effect]._shapes()

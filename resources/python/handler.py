@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from ...base import values
+from ...base.field_kinds import FieldKinds, unknown_kinds
 from ...base.shapes import Shape
 from ...outbox.handlers import ClaimContext, EffectContext, Permanent
 from ...outbox.resource import Attempt, QueryStatus
@@ -60,6 +61,9 @@ class PythonEffect:
 
     def _required_fields(self) -> list[str]:
         return []
+
+    def _field_kinds(self) -> FieldKinds:
+        return unknown_kinds()
 
     def _shapes(self) -> list[Shape]:
         return []

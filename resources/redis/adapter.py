@@ -12,6 +12,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 from urllib.parse import parse_qs
 
+from ...base.field_kinds import FieldKinds
 from ...base.token import FencingToken
 from ...outbox.capabilities import Binding
 from ...outbox.resource import Attempt, AttemptOutcome, Fence, QueryResult
@@ -108,8 +109,8 @@ class RedisResource(LedgerAdapter):
 
     # -- the port ------------------------------------------------------------------------------------
 
-    def _required_fields(self, effect: str) -> set[str]:
-        return self._templates[effect].required_fields()
+    def _field_kinds(self, effect: str) -> FieldKinds:
+        return self._templates[effect].field_kinds()
 
     async def _try_binding(self, effect: str, attempts: Sequence[Attempt]) -> Binding:
         return await try_each(lambda each: check_numbers(self._templates[effect].bind(each)), attempts)

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
+from ...base.field_kinds import FieldKinds
 from ...base.settings import setting
 from ...base.values import encode
 from ...outbox.resource import Attempt
@@ -15,7 +16,7 @@ from ..common.outcomes import RESULT_BYTES_MAX
 from ..common.shared_settings import word_lists
 from ..common.templates import template as payload_template
 from ..common.templates.escaping import document
-from ..common.templates.template import Escape, NotBindable, Slot, Values, required_fields
+from ..common.templates.template import Escape, NotBindable, Slot, Values, field_kinds
 from .numbers import check_finite
 from .script import KEY_PREFIX, READS, undo_commands, unpack
 
@@ -82,8 +83,8 @@ class Template:
                 return f"{name} needs {needed}, but has {length - 1}"
         return ""
 
-    def required_fields(self) -> set[str]:
-        return required_fields(*(word for command in self._commands for word in command))
+    def field_kinds(self) -> FieldKinds:
+        return field_kinds(*(word for command in self._commands for word in command))
 
     def bind(self, attempt: Attempt) -> list[list[bytes]]:
         """Fill in the Redis commands from the payload. Raises :class:`NotBindable`, naming what is missing."""

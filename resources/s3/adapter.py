@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from ...base.errors import ConfigurationError, ResourceUnavailable
+from ...base.field_kinds import FieldKinds, kinds_of
 from ...base.logs import get_logger
 from ...base.token import FencingToken
 from ...base.values import InvalidValue
@@ -87,8 +88,8 @@ class S3Resource(BoundedAdapter):
     def guarantee_reason(self) -> str:
         return self._object.shortfall
 
-    def _required_fields(self, effect: str) -> set[str]:
-        return {name for step in self._steps[effect] for name in step.required_fields()}
+    def _field_kinds(self, effect: str) -> FieldKinds:
+        return kinds_of(use for step in self._steps[effect] for use in step.field_kinds().items())
 
     async def _try_binding(self, effect: str, attempts: Sequence[Attempt]) -> Binding:
         return await try_each(lambda each: [step.bind(Values(each)) for step in self._steps[effect]], attempts)

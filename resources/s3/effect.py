@@ -8,13 +8,14 @@ from typing import Any
 import msgspec
 from msgspec import Raw
 
+from ...base.field_kinds import FieldKinds
 from ...base.settings import setting
 from ...base.values import encode, parse
 from ...outbox.resource import Attempt
 from ..common.errors import unusable
 from ..common.shared_settings import STEPS
 from ..common.templates.escaping import document
-from ..common.templates.template import NotBindable, Template, Values, required_fields
+from ..common.templates.template import NotBindable, Template, Values, field_kinds
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,8 +51,8 @@ class Step:
     def grows(self) -> bool:
         return self._operation in ("set", "append", "add")
 
-    def required_fields(self) -> set[str]:
-        return required_fields(self._key, self._value)
+    def field_kinds(self) -> FieldKinds:
+        return field_kinds(self._key, self._value)
 
     def bind(self, named: Values) -> tuple[str, Any]:
         """Fill in the step's key and value from the payload. Raises :class:`NotBindable`."""

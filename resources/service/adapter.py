@@ -14,6 +14,7 @@ import msgspec
 
 from ...base import values
 from ...base.errors import CommandInvalid, FenceError, Outcome, ResourceUnavailable
+from ...base.field_kinds import FieldKinds, unknown_kinds
 from ...base.logs import get_logger
 from ...base.metadata import trace_context
 from ...base.redaction import Quoted
@@ -109,7 +110,7 @@ class ServiceResource(HandlerAdapter):
         self._secrets = settings.secrets(environment)
         self._configured_s = {effect: protocol.seconds_of(each.timeout_ns) for effect, each in effects.items()}
         self._described_s: dict[str, float | None] = {}
-        self._described_shapes: dict[str, list[Shape]] = {}
+        self._described: Mapping[str, protocol.EffectDescription] = {}
         self._client = HttpClient(
             name,
             self.kind,
@@ -149,7 +150,13 @@ class ServiceResource(HandlerAdapter):
         return _CHECK_SERVICE if error.startswith((WORKER_LOST, "the worker refuses")) else ""
 
     def _shapes(self, effect: str) -> list[Shape]:
-        return self._described_shapes.get(effect, [])
+        return self._described.get(effect, protocol.EffectDescription()).shapes
+
+    def _required_fields(self, effect: str) -> tuple[()]:
+        return ()  # A worker does not say which of its fields have defaults.
+
+    def _field_kinds(self, effect: str) -> FieldKinds:
+        return self._described.get(effect, protocol.EffectDescription()).kinds or unknown_kinds()
 
     async def _try_binding(self, effect: str, attempts: Sequence[Attempt]) -> Binding:
         return Binding([""] * len(attempts), "the handler runs in a worker, which alone knows the type of its payload")
@@ -201,7 +208,7 @@ class ServiceResource(HandlerAdapter):
         reply = await self._require("describe", token, holder, "done")
         effects, self.batch_limit = reply.effects or {}, min(reply.batch_limit, self._configured_batch_limit)
         self._described_s.update((name, each.timeout_s) for name, each in effects.items() if name in self.effects)
-        self._described_shapes = {name: each.shapes for name, each in effects.items()}
+        self._described = effects
         self.missing_effects, self._workers_keep_ledger = self.effects.difference(effects), reply.ledger
         self._has_ledger = reply.ledger and reply.look_up and self.guarantee is Guarantee.FENCED
 

@@ -14,6 +14,7 @@ from msgspec import Meta, Raw, Struct
 
 from ...base import values
 from ...base.errors import DuplicateGeneration, FenceError, StaleLeader, WrongCluster
+from ...base.field_kinds import FieldKinds
 from ...base.shapes import Shape
 from ...base.token import FencingToken
 from ...outbox.capabilities import Success
@@ -195,6 +196,8 @@ class EffectDescription(Struct, omit_defaults=True):
     timeout_s: Seconds | None = None
     shapes: list[Shape] = []
     """The fields that the handler takes, for the check before a bulk run."""
+    kinds: FieldKinds | None = None
+    """What it takes each of them as."""
 
 
 class WorkerClock(Struct):

@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING
 
 from ...base.errors import FenceError, FencepostError, Outcome, ResourceUnavailable
+from ...base.field_kinds import FieldKinds
 from ...base.logs import get_logger
 from ...base.token import FencingToken
 from ...outbox.capabilities import Binding, EffectUnusable, Success
@@ -100,8 +101,8 @@ class SqliteResource(LedgerAdapter):
 
     # -- the port: a thin asyncio shell ---------------------------------------------------------------
 
-    def _required_fields(self, effect: str) -> set[str]:
-        return self._statements[effect].required_fields()
+    def _field_kinds(self, effect: str) -> FieldKinds:
+        return self._statements[effect].field_kinds()
 
     async def _try_binding(self, effect: str, attempts: Sequence[Attempt]) -> Binding:
         def read() -> list[str]:

@@ -8,13 +8,15 @@ from dataclasses import dataclass
 from typing import Any
 
 from ...base.errors import ConfigurationError
+from ...base.field_kinds import FieldKinds, unknown_kinds
 from ...base.settings import PAUSE, SQL, setting
 from ...outbox.resource import Attempt
 from ..common.errors import reason_of, unusable
-from ..common.sql.values import columns_of, parameters_of, required_fields, result_keys, result_of
+from ..common.sql.values import columns_of, field_kinds, parameters_of, result_keys, result_of
 from ..common.templates.template import NotBindable
 from .guard import GUARD_PREFIX
 from .multi_insert import MultiInsert, plain_insert
+from .parameter_kinds import parameter_kinds
 from .tables import TABLE_PREFIX
 from .text_in_numbers import TextInNumbers
 from .values import check_stored, fit, fit_column, is_long_number
@@ -65,6 +67,7 @@ class Statement:
         self._showing_rows = ""
         """The statement with a RETURNING clause that shows the written rows; empty if no such clause can be added."""
         self._text = TextInNumbers("", {}, ())
+        self._kinds = unknown_kinds()
         self.multi: MultiInsert | None = None
         """The multi-row form of this INSERT, or None if that form could give a different result."""
         self.tables: frozenset[str] = frozenset()
@@ -141,6 +144,8 @@ class Statement:
         columns = connection.execute("SELECT name, type FROM pragma_table_info(?)", (table,)).fetchall()
         fields = dict(zip(self._names, self._fields, strict=True))
         self._text = TextInNumbers(self.sql, fields, columns, () if authorizer.inserts else authorizer.updated)
+        uses = parameter_kinds(self.sql, columns)
+        self._kinds = field_kinds((fields[name], kind) for name, kind in uses if name in fields)
 
     def _check_cascades(self, keys: Sequence[tuple[str, str, bool]], found: _Authorizer) -> None:
         """SQLite ignores foreign keys by default, so a statement's author may not expect it to change other rows."""
@@ -155,8 +160,9 @@ class Statement:
     def _error(self, why: str) -> ConfigurationError:
         return unusable(self.resource, self.effect, "SQL is", why.replace(_DOT, "."), self.source.strip())
 
-    def required_fields(self) -> set[str]:
-        return required_fields(self._fields)
+    def field_kinds(self) -> FieldKinds:
+        """Any thread may call this."""
+        return self._kinds
 
     def bind(self, attempt: Attempt) -> dict[str, Any]:
         """The statement's parameters from a payload. Raises :class:`NotBindable`, naming what is missing."""

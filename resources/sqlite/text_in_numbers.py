@@ -11,12 +11,12 @@ import math
 import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from itertools import dropwhile, takewhile
-from typing import Any
+from typing import Any, NamedTuple
 
 from ..common.sql.values import misfit
 from .values import is_text
 
-_NUMERIC = re.compile(
+NUMERIC = re.compile(
     r"\b((TINY|SMALL|MEDIUM|BIG|U)?INT(EGER|\d*)|REAL|FLOAT\d*|DOUBLE|NUM(ERIC|BER)?|DEC(IMAL)?|MONEY)\b", re.IGNORECASE
 )
 """Declared types that mean a number. Others, such as DATE and JSON, also have numeric affinity but should hold text."""
@@ -29,8 +29,20 @@ _COMPARING = frozenset({"=", "!", "<", ">", "is", "not", "in", "when"})
 _ADVICE = "send a plain number such as 12.5, or null"
 
 
-def _operands(sql: str) -> dict[str, set[str]]:
-    """The parameters that the SQL computes with, each with the texts that it compares them with or a NULLIF removes."""
+class Use(NamedTuple):
+    """One place of a parameter. Its tokens include the parentheses and functions that pass the value on."""
+
+    name: str
+    first: int
+    last: int
+    removed: set[str]
+    """The texts that a NULLIF removes."""
+    is_operand: bool
+    """Whether the SQL computes with the value."""
+
+
+def uses_of(sql: str) -> tuple[list[str], list[Use]]:
+    """The tokens of a statement, between some empty ones, and the places of its parameters."""
     tokens = ["", "", *(each for each in _TOKENS.findall(sql) if not each.startswith(("--", "/*"))), "", "", ""]
     closing, opened = {}, []
     for at, token in enumerate(tokens):
@@ -38,7 +50,7 @@ def _operands(sql: str) -> dict[str, set[str]]:
             opened.append(at)
         elif token == ")" and opened:
             closing[opened.pop()] = at
-    found: dict[str, set[str]] = {}
+    uses = []
     for at, token in enumerate(tokens):
         if not re.fullmatch(r"[:@$]\w+", token):
             continue
@@ -55,9 +67,19 @@ def _operands(sql: str) -> dict[str, set[str]]:
             first, last = first - 1 - (function in _PASSING), end
         beside = {tokens[first - 1], tokens[last + 1]}
         function = tokens[first - 2].lower() if tokens[first - 1] == "(" else ""
-        is_cast = function == "cast" and tokens[last + 1].lower() == "as" and _NUMERIC.search(tokens[last + 2])
-        if not beside & _TIGHTER and (beside & _ARITHMETIC or function in _OF_NUMBERS or is_cast):
-            found[token[1:]] = found.get(token[1:], removed) & removed
+        is_cast = function == "cast" and tokens[last + 1].lower() == "as" and NUMERIC.search(tokens[last + 2])
+        is_operand = not beside & _TIGHTER and bool(beside & _ARITHMETIC or function in _OF_NUMBERS or is_cast)
+        uses.append(Use(token[1:], first, last, removed, is_operand))
+    return tokens, uses
+
+
+def _operands(sql: str) -> dict[str, set[str]]:
+    """The parameters that the SQL computes with, each with the texts that it compares them with or a NULLIF removes."""
+    tokens, uses = uses_of(sql)
+    found: dict[str, set[str]] = {}
+    for use in uses:
+        if use.is_operand:
+            found[use.name] = found.get(use.name, use.removed) & use.removed
     return {name: removed | _compared(tokens, name) for name, removed in found.items()}
 
 
@@ -85,7 +107,7 @@ class TextInNumbers:
     ) -> None:
         self._fields = fields
         self._operands = {fields[name]: removed for name, removed in _operands(sql).items() if name in fields}
-        self._numeric = {name for name, kind in columns if _NUMERIC.search(kind)}
+        self._numeric = {name for name, kind in columns if NUMERIC.search(kind)}
         self._columns = self._numeric.intersection(updated or self._numeric)
         """The numeric columns that are written. Text in the others was there before, so it must not fail a command."""
         self._untraced = set(fields) if self._columns else set()

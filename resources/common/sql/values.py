@@ -4,13 +4,14 @@ import itertools
 import json
 import math
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from decimal import Decimal
 from operator import attrgetter
 from typing import Any
 
 import msgspec
 
+from ....base.field_kinds import FieldKind, FieldKinds, kinds_of
 from ....base.values import InvalidValue, NotJson, as_decimal, parse, shown
 from ....outbox.resource import Attempt
 from ..outcomes import RESULT_BYTES_MAX
@@ -50,9 +51,9 @@ def parameters_of(names: Sequence[str], attempt: Attempt, fit: Callable[[str, An
     return found
 
 
-def required_fields(names: Sequence[str]) -> set[str]:
+def field_kinds(uses: Iterable[tuple[str, FieldKind]]) -> FieldKinds:
     """The keys that these parameters need in a payload. A nested key may be missing."""
-    return {name.partition(".")[0] for name in names if name not in _BUILT_IN}
+    return kinds_of((name.partition(".")[0], "unknown" if "." in name else kind) for name, kind in uses)
 
 
 def columns_of(names: Sequence[str], attempts: Sequence[Attempt]) -> list[list[Any]]:

@@ -6,8 +6,9 @@ from contextlib import suppress
 from datetime import date
 from functools import cached_property
 from string import Formatter
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
+from ....base.field_kinds import FieldKind, FieldKinds, kinds_of
 from ....base.values import InvalidValue, NotJson, encode, parse, shown
 from ....outbox.resource import Attempt
 
@@ -103,6 +104,7 @@ class Template:
             raise ValueError(f"{error} (double a brace to make it literal)") from None
         outline = "".join(literal + "1" * (name is not None) for literal, name, _, _ in parsed)
         self._parts: list[bytes | _Field] = []
+        self._uses: list[tuple[str, FieldKind]] = []
         offset = 0
         for literal, name, form, conversion in parsed:
             offset += len(literal)
@@ -115,6 +117,7 @@ class Template:
                 raise ValueError(f"{{{written}}} is not a field name (double a brace to make it literal)")
             slot = Slot(name, outline[:offset], outline[offset + 1 :], form == "json")
             self._parts.append(_Field(name, form, syntax(slot) if syntax and form != "raw" else None))
+            self._uses.append((name, _kind(form, slot)))
             offset += 1
 
     def bytes(self, values: Values) -> bytes:
@@ -135,10 +138,17 @@ class Template:
         return self.fill(values)
 
 
-def required_fields(*templates: Template | None) -> set[str]:
+def field_kinds(*templates: Template | None) -> FieldKinds:
     """The fields that these templates take from a payload."""
-    parts = (part for each in templates if each is not None for part in each._parts)
-    return {part.name for part in parts if isinstance(part, _Field)} - {"operation_id", "lane", "log_index", "payload"}
+    return kinds_of(use for each in templates if each is not None for use in each._uses)
+
+
+def _kind(form: str, slot: Slot) -> FieldKind:
+    """Only JSON marks a value as text. Elsewhere, as in a form or in XML, the receiver may read it as a number."""
+    if form in ("date", *_NUMBERS):
+        return cast("FieldKind", form)
+    is_in_string = slot.before.lstrip().startswith(("{", "[")) and slot.before.replace('\\"', "").count('"') % 2
+    return "text" if form == "json" or is_in_string else "unknown"
 
 
 class _Field(NamedTuple):
