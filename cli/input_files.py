@@ -22,15 +22,17 @@ RECORD_CHARACTERS_MAX = 16 << 20
 """The limit for a payload file or bulk record. It exceeds the payload limit to allow for spaces and other fields."""
 TOO_LONG = f"longer than the limit of {RECORD_CHARACTERS_MAX} characters"
 
+ZIP_START = b"PK\x03\x04"
+
 _CHUNK_BYTES = 1 << 20
 _GZIP_FIELD_BYTES = 16
 _OTHER_FORMATS = {
-    b"PK\x03\x04": "a ZIP archive or a spreadsheet",
-    b"\xd0\xcf\x11\xe0": "an Excel workbook",
-    b"\x28\xb5\x2f\xfd": "compressed with zstd",
-    b"\xfd7zX": "compressed with xz",
-    b"BZh": "compressed with bzip2",
-    b"PAR1\x15": "a Parquet file",
+    ZIP_START: "a ZIP archive or a workbook; unpack it, or give a workbook to --bulk as @FILE",
+    b"\xd0\xcf\x11\xe0": "an old or encrypted Excel workbook; save it as .xlsx without a password",
+    b"\x28\xb5\x2f\xfd": "compressed with zstd; unpack it first",
+    b"\xfd7zX": "compressed with xz; unpack it first",
+    b"BZh": "compressed with bzip2; unpack it first",
+    b"PAR1\x15": "a Parquet file; export it first",
 }
 
 
@@ -93,7 +95,7 @@ def text_chunks(
         head = stream.peek(8)
         for magic, name in _OTHER_FORMATS.items():
             if head.startswith(magic):
-                raise CommandInvalid(f"the input is {name}; unpack or export it first")
+                raise CommandInvalid(f"the input is {name}")
         yield from codecs.iterdecode(iter(lambda: stream.read1(_CHUNK_BYTES), b""), codec_for(head), errors)
     except UnicodeDecodeError as error:
         raise CommandInvalid(f"the input is not {error.encoding.upper()} text; save it as UTF-8") from error

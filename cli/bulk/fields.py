@@ -10,8 +10,10 @@ from typing import Any
 from ...base.errors import CommandInvalid
 from ...base.values import shown
 from ..app import UsageProblem
+from .layout import Doubt
 from .paths import MISSING, find, similar_path
 
+NOT_UTF8 = "not UTF-8; save the file as UTF-8, or name its encoding, as in --encoding cp1252"
 _CONSEQUENCES = {"lane": "the commands are not ordered", "metadata": "the commands lack that metadata"}
 
 
@@ -56,7 +58,7 @@ class Fields:
         return self.columns.get(path, path)
 
     def renamed(self, value: Any, *, is_csv: bool) -> Any:
-        """The record with its fields' new names. Raises :class:`CommandInvalid`, or :class:`FieldMissing` for CSV."""
+        """The record with its fields' new names. Raises :class:`CommandInvalid`, or :class:`Doubt` for CSV."""
         if not isinstance(value, dict):
             return value
         taken = self.columns.values()
@@ -64,13 +66,13 @@ class Fields:
         for name, column in self.columns.items():
             if column in value and name in result:
                 problem = f"--map would give two fields the name {name!r}; map the input's own {name!r} to another name"
-                raise FieldMissing(problem) if is_csv else CommandInvalid(problem)
+                raise Doubt(problem) if is_csv else CommandInvalid(problem)
             if column in value:
                 result[name] = value[column]
             elif is_csv:
                 similar = likeliest(column, value)
                 hint = f"did you mean {similar!r}?" if similar else f"its columns are {shown(list(value))}"
-                raise FieldMissing(f"the CSV header has no {column!r}, which --map names; {hint}")
+                raise Doubt(f"the CSV header has no {column!r}, which --map names; {hint}")
         return result
 
 
@@ -113,10 +115,6 @@ def map_suggestion(missing: list[str], columns: list[str]) -> str:
     return " ".join(options)
 
 
-class FieldMissing(CommandInvalid):
-    """The input as a whole lacks a field that an option names, so the run stops."""
-
-
 def lack(subject: str, value: Any, path: str, what: str) -> str:
     """Say that a record has no value at ``path``, and name a field that may be meant."""
     text = f"{subject} has no {path!r}, where --{what}-field looks for the {what}"
@@ -145,7 +143,7 @@ class FieldCheck:
         self._has_records = False
 
     def record(self, line: int, value: Any, *, is_csv: bool) -> None:
-        """Raises :class:`FieldMissing`."""
+        """Raises :class:`Doubt`."""
         for what, path in list(self._watched):
             if (found := find(value, path)) is not MISSING:
                 if found not in (None, ""):
@@ -162,17 +160,17 @@ class FieldCheck:
                 self._warn(f"line {line}: {problem}, so {_CONSEQUENCES[what]}")
         self._has_records = True
 
-    def _refusal(self, problem: str, value: Any, what: str, *, is_similar: bool) -> FieldMissing | None:
+    def _refusal(self, problem: str, value: Any, what: str, *, is_similar: bool) -> Doubt | None:
         if what == "metadata" or (what == "lane" and self.fields.lane in self._filled):
             return None
         if is_similar:
-            return FieldMissing(f"{problem}; spell them alike")
+            return Doubt(f"{problem}; spell them alike")
         problem += f"; its columns are {shown(list(value))}"
         if what == "payload" or self.fields.lane_required:
-            return FieldMissing(problem)
+            return Doubt(problem)
         if self.fields.lane_column_optional:
             return None
-        return FieldMissing(f"{problem}; correct the name, or pass --lane-missing none to submit without lanes")
+        return Doubt(f"{problem}; correct the name, or pass --lane-missing none to submit without lanes")
 
     def end(self) -> None:
         """Call this when all of the input has been read."""

@@ -3,8 +3,8 @@
 A dry run reports the answers. A real run needs them for ``--replace``, and if its input is a results file.
 """
 
-from collections.abc import Sequence
-from contextlib import ExitStack
+from collections.abc import Callable, Sequence
+from itertools import batched
 
 from ...api.checks import CHECKED_MAX, CheckCommands, Forecast, Replaceable
 from ...api.resources import BindPayloads, Candidate
@@ -13,11 +13,10 @@ from ...base.values import rounded
 from ...client.api import Client
 from ...outbox.state.codec import Command, digest
 from ...outbox.state.command_state import CommandState
+from .earlier import Earlier, First
 from .layout import STATE_COLUMN, EarlierResult
 from .replays import Replacement
-from .report import Report
 from .rows import Refusal, Row
-from .scratch import scratch_database
 from .summary import UNSURE_STATES
 from .target import Target
 
@@ -28,13 +27,10 @@ _SUBMITTED = {*CommandState, "accepted", "replaced"}
 class Forecaster:
     """Gives each row the id under which it is to run, or turns it into the refusal that it would meet."""
 
-    def __init__(self, client: Client, kinds: tuple[Replaceable, ...], report: Report, stack: ExitStack) -> None:
-        self._client, self._kinds, self._report = client, kinds, report
-        self._earlier = scratch_database(
-            "CREATE TABLE lines (own_id TEXT PRIMARY KEY, digest BLOB, id TEXT, replaces TEXT) WITHOUT ROWID", stack
-        )
-        """The first input line with each id. The cluster cannot recognise a later duplicate, because it may not have
-        the first line's command yet, and a dry run never submits it."""
+    def __init__(
+        self, client: Client, kinds: tuple[Replaceable, ...], warn: Callable[[int, str, str], None], earlier: Earlier
+    ) -> None:
+        self._client, self._kinds, self._warn, self._earlier = client, kinds, warn, earlier
         self.may_submit = True
         self.knows_ids = True
 
@@ -47,7 +43,11 @@ class Forecaster:
             forecasts = iter(await self._ask([row.command for row in valid]))
         except FencepostError as error:
             return [row if isinstance(row, Refusal) else _refusal(row, error) for row in rows]
-        return [row if isinstance(row, Refusal) else self._with(row, next(forecasts)) for row in rows]
+        firsts = self._earlier.firsts(valid)
+        noted = len(firsts)
+        rows = [row if isinstance(row, Refusal) else self._with(row, next(forecasts), firsts) for row in rows]
+        self._earlier.note([*firsts.values()][noted:])
+        return rows
 
     async def _ask(self, commands: list[Command]) -> list[Forecast]:
         found = await self._ask_exactly(commands)
@@ -63,21 +63,20 @@ class Forecaster:
 
     async def _ask_exactly(self, commands: list[Command]) -> list[Forecast]:
         found: list[Forecast] = []
-        for start in range(0, len(commands), CHECKED_MAX):
-            candidates = _candidates(commands[start : start + CHECKED_MAX])
-            request = CheckCommands(commands[0].resource, commands[0].effect, candidates, self._kinds)
-            reply = await self._client.ask(request)
+        for part in batched(commands, CHECKED_MAX, strict=False):
+            reply = await self._client.ask(
+                CheckCommands(part[0].resource, part[0].effect, _candidates(part), self._kinds)
+            )
             found += reply.forecasts
             self.may_submit = reply.may_submit
         return found
 
-    def _with(self, row: Row, forecast: Forecast) -> Row | Refusal:
+    def _with(self, row: Row, forecast: Forecast, firsts: dict[str, First]) -> Row | Refusal:
         own_id, own_digest = row.command.operation_id, digest(row.command)
-        first = self._earlier.execute("SELECT digest, id, replaces FROM lines WHERE own_id = ?", (own_id,)).fetchone()
-        if first is not None:
-            if first[0] != own_digest:
+        if first := firsts.get(own_id):
+            if first.digest != own_digest:
                 return _refusal(row, OperationIdReused("an earlier line has the same id and another command"))
-            forecast = Forecast(first[1], state=forecast.state, error=forecast.error, replaces=first[2])
+            forecast = Forecast(first.runs_as, state=forecast.state, error=forecast.error, replaces=first.replaces)
         elif self.knows_ids and not (forecast.code or forecast.state or forecast.replaces) and _has_lost_its_id(row):
             error = CommandInvalid(
                 "an earlier run may have submitted this row, but the cluster does not know this id; check that a "
@@ -88,14 +87,13 @@ class Forecaster:
         elif forecast.code:
             return _refusal(row, all_errors().get(forecast.code, CommandInvalid)(forecast.error))
         else:
-            line = (own_id, own_digest, forecast.id, forecast.replaces)
-            self._earlier.execute("INSERT INTO lines VALUES (?, ?, ?, ?)", line)
+            firsts[own_id] = First(own_id, own_digest, row.line, forecast.id, forecast.replaces)
         if forecast.why_kept:
-            self._report.warn(row.line, forecast.id, f"it cannot be replaced, because {forecast.why_kept}")
+            self._warn(row.line, forecast.id, f"it cannot be replaced, because {forecast.why_kept}")
         command = row.command if forecast.id == own_id else row.command._replace(operation_id=forecast.id)
         if forecast.replaces:
             command = Replacement.of(command, forecast.replaces, also_if_stopped="cancelled" in self._kinds)
-        return Row(row.line, command, row.cells, own_id, forecast, is_repeat=first is not None)
+        return Row(row.line, command, row.cells, own_id, forecast, first.line if first else 0)
 
 
 class Rehearsal(Forecaster):
@@ -108,13 +106,13 @@ class Rehearsal(Forecaster):
         self,
         client: Client,
         kinds: tuple[Replaceable, ...],
-        report: Report,
-        stack: ExitStack,
+        warn: Callable[[int, str, str], None],
+        earlier: Earlier,
         target: Target,
         *,
         needs_leader: bool,
     ) -> None:
-        super().__init__(client, kinds, report, stack)
+        super().__init__(client, kinds, warn, earlier)
         self._target, self._needs_leader = target, needs_leader
         self._no_ids = self._no_values = target.unreachable
         """Why the leader cannot check ids, and why it cannot check values. Once a reason is set, that check is
@@ -174,7 +172,7 @@ def _has_lost_its_id(row: Row) -> bool:
     if not isinstance(earlier := row.cells, EarlierResult):
         return False
     own = row.command.operation_id
-    is_changed = earlier.operation_id.strip() not in ("", own.strip(), f"'{own}".strip())
+    is_changed = earlier.operation_id.strip() not in ("", own.strip())
     return earlier.state in _SUBMITTED or (earlier.state in UNSURE_STATES and is_changed)
 
 

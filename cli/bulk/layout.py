@@ -1,15 +1,19 @@
-"""How the input is written, so that the results file can be written in the same way."""
+"""How the input is written and how it is to be read, and the records that reading it gives."""
 
 import codecs
-from collections.abc import Iterable
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from ...base.errors import CommandInvalid
+from ...base.field_kinds import FieldKind
 from ...base.values import text_encoding
 
 ID_COLUMN, STATE_COLUMN = "fencepost_id", "fencepost_state"
 RESULT_COLUMNS = (ID_COLUMN, STATE_COLUMN, "fencepost_result", "fencepost_error")
 """The columns that a results file adds. They are left out when such a file is submitted."""
+SKIPPED = "skipped"
+"""The state of a row that is no command."""
 
 _MARKS = {
     codecs.BOM_UTF32_LE: "utf-32-le",  # This must come first, because it begins with the mark of UTF-16.
@@ -20,46 +24,69 @@ _MARKS = {
 }
 
 
-class EarlierResult(dict[str, str]):
+class Doubt(CommandInvalid):
+    """The input may not mean what would be sent, so the run stops."""
+
+    def __init__(self, message: str, *, line: int = 0) -> None:
+        super().__init__(message)
+        self.line = line
+
+
+class Skipped(NamedTuple):
+    """A row that is no command."""
+
+    what: str
+    text: str
+
+
+Cells = dict[str, str]
+"""The values of a row by the name of their field."""
+TextRow = tuple[int, list[str]]
+Record = tuple[int, str | Cells | Skipped | CommandInvalid]
+"""A line number (in multi-line JSON, the element's position), and what is there. A string is JSON text."""
+
+
+class EarlierResult(Cells):
     """The cells of a row from a results file, without the ``RESULT_COLUMNS``."""
 
     operation_id = state = ""
     """What the added cells say of the earlier run."""
 
 
-class Table(NamedTuple):
-    """The shape of a CSV file."""
+@dataclass(frozen=True, slots=True)
+class Reading:
+    """The options that say how to read a spreadsheet."""
 
-    head: list[str]
-    """The lines up to and including the header, with their endings."""
-    header: list[str]
-    delimiter: str
-    is_padded: bool
-    """Whether a space follows each delimiter."""
-
-    @property
-    def result_positions(self) -> set[int]:
-        """Where the columns of a results file are. A file that lacks any of them has columns of the user's own."""
-        is_results_file = {*RESULT_COLUMNS} <= {*self.header}
-        return {self.header.index(name) for name in RESULT_COLUMNS} if is_results_file else set()
+    sheet: str = ""
+    decimal_mark: str = ""
+    date_order: str = ""
+    kinds: Mapping[str, FieldKind] = field(default_factory=dict)
+    skip_lines: Collection[int] = frozenset()
+    keep_lines: Collection[int] = frozenset()
+    allow_sums: bool = False
 
 
 @dataclass(slots=True)
 class Layout:
-    """The encoding and shape of the input. The reader fills in the fields as it reads."""
+    """The encoding and shape of the input, which the results file shares. The reader fills in the fields."""
 
     encoding: str = ""
     """At first, the value of ``--encoding``. If the file's first bytes show an encoding, that one is used instead."""
     mark: bytes = b""
     """The byte order mark."""
-    table: Table | None = None
+    delimiter: str = ","
+    is_padded: bool = False
+    """Whether a space follows each delimiter."""
+    ending: str = "\r\n"
+    head: list[TextRow] = field(default_factory=list)
+    """The rows up to and including the header, without the ``RESULT_COLUMNS``. Empty for JSON."""
+    id_at: int = 0
+    is_workbook: bool = False
+    is_results_file: bool = False
     rows: dict[int, str | list[str]] | None = None
-    """The CSV rows by line number; None unless a results file is written. A row is kept as its original text, or as a
-    list of cells if it has the wrong length or comes from a results file."""
+    """By line number, the JSON text or the cells of the rows that have been read. None without a results file."""
     gaps: dict[int, int] = field(default_factory=dict)
     """By line number, how many empty rows come directly before that row."""
-    unparsed: Iterable[str] = ()
-    """The rest of the input, starting with the first row that is not valid CSV."""
 
     def codec_for(self, head: bytes) -> str:
         """The codec that reads a file with these first bytes."""

@@ -1,59 +1,78 @@
-"""Recognises a spreadsheet's formatted numbers and error values. A target that takes text reports no error."""
+"""The values that a spreadsheet's cell can have as a number, under each decimal mark."""
 
 import re
 import unicodedata
+from collections.abc import Mapping
+from functools import lru_cache
 
-CELL_CHARACTERS_MAX = 40
+MARKS = ("point", "comma")
+Readings = Mapping[str, str]
+"""For each format that a cell fits, its value in plain form. The value of a plain cell is that cell, unchanged."""
 
+_CHARACTERS_MAX = 80
 _CURRENCY_WORDS = """
 USD EUR GBP CHF JPY CNY INR CAD AUD NZD SEK NOK DKK PLN CZK HUF RON BRL MXN ZAR RUB TRY KRW SGD HKD
 kr Kr Fr Rs Rp Ft zł Kč lei 元 円 원
 """
-_UNIT = rf"(?:[A-Z]{{0,2}}¤|%|(?:{'|'.join(_CURRENCY_WORDS.split())})\.?)"
-_SIGN = r"[-+\u2212▲△]"  # Japanese accounts mark a negative amount with a triangle.
-_GROUPED = r"[1-9]\d{0,2}(?:(?:,\d\d)*(?:,\d{3})+(?:\.\d+)?|(?:\.\d{3})+(?:,\d+)?|(?:[ '\u2019]\d{3})+(?:[.,]\d+)?)"
-_DIGITS = rf"(?:{_GROUPED}|\d+(?:[.,]\d+)?|\.\d+)"
-_AMOUNT = rf"{_SIGN}?(?:{_UNIT} *{_SIGN}?)?{_DIGITS}(?:[.,]?-)?(?: *{_UNIT})?"
-_NUMBER = re.compile(rf"{_AMOUNT}|(?:{_UNIT} *)?\({_AMOUNT}\)")
-_PLAIN = re.compile(r"[-+]?\d*\.?\d+", re.ASCII)
-_IP_ADDRESS = re.compile(r"\d+(?:\.\d+){3}")
-_DIGIT = re.compile(r"\d")
-_ARABIC_MARKS = {"\u066a": "%", "\u066b": ".", "\u066c": ","}
-
-# In any language, most error values are "#", a word in capitals, and "!" or "?". Those for #N/A mostly lack that mark.
-_MARKED_ERROR = re.compile(r"#[¡¿]?[^\W\d_][\w/. ]*[!?]")
-_UNMARKED_ERRORS = """
-N/A NA NV N/D N.D. N/B I/T YOK Н/Д Δ/Υ HIÁNYZIK NENÍ_K_DISPOZICI NEDOSTUPNÝ GETTING_DATA
-"""  # noqa: RUF001 - these are Cyrillic and Greek words
-# LibreOffice numbers its errors from 501. A column that is too narrow for its number is filled with "#".
-_OTHER_ERROR = re.compile(
-    r"(?:Err|Erro|Errore|Fehler|Fout|Fel|Feil|Fejl|Virhe|Błąd|Chyba|Hiba|Hata|Ошибка|エラー|错误|錯誤|오류) ?: ?5\d\d"
-    rf"|#{{3,}}|#(?:{'|'.join(map(re.escape, _UNMARKED_ERRORS.split()))})"
-)
+_CURRENCY = re.compile(rf"[A-Z]{{0,2}}[$¢£¤¥฿\u20a0-\u20c0]|(?:{'|'.join(_CURRENCY_WORDS.split())})\.?")
+_PLAIN = re.compile(r"\s*[-+]?(?=\.?\d)(\d*)(\.\d*)?([eE][-+]?\d+)?\s*", re.ASCII)
+_SIGNED = re.compile(r"([-+(]?) *([\d.,'][\d.,' ]*?)(?:[.,]--?|([Ee][-+]?\d+))? *([-)]?)")
+_SIGNS = {"": "", "+": "", "-": "-", "()": "-"}
+_DIGITS = {
+    mark: re.compile(
+        rf"(\d*|[1-9]\d{{0,2}}([{group}' ])\d{{3}}(?:\2\d{{3}})*"
+        rf"|[1-9]\d?(?:{group}\d\d)+{group}\d{{3}})(?:{point}(\d+))?"
+    )
+    for mark, point, group in zip(MARKS, (r"\.", ","), (",", r"\."), strict=True)
+}
+# Japanese accounts mark a negative amount with a triangle. The last two are the marks of Arabic script.
+_SIMPLER = str.maketrans("\u2212\u2013▲△\u2019\u066b\u066c", "----'.,", "\u200e\u200f")
+_NOT_DIGITS = re.compile(r"\D")
 
 
-def is_error_value(cell: str) -> bool:
-    """Whether the cell is what a spreadsheet shows in place of a value, such as ``#DIV/0!``, ``#NV`` or ``Err:502``."""
-    if "#" not in cell and ":" not in cell:
-        return cell == "NaN"  # Data frames write this for a missing value, and PostgreSQL would accept it as a number.
-    text = cell.strip().replace("\u00a0", " ")
-    return bool(_OTHER_ERROR.fullmatch(text) or (text.isupper() and _MARKED_ERROR.fullmatch(text)))
+class Exact(str):
+    """A workbook's number, in plain form. It needs no format."""
+
+    shown = ""
+    """What the sheet displays, if that is rounded."""
 
 
-def is_formatted_number(cell: str) -> bool:
-    """Whether the cell is a number such as ``12,50``, ``$12.50``, ``1 220`` or ``(7%)``, and not a plain one."""
-    text = cell.strip()
-    if len(text) > CELL_CHARACTERS_MAX or _PLAIN.fullmatch(text) or not _DIGIT.search(text):
-        return False
-    text = text.replace("$", "¤") if text.isascii() else "".join(map(_simplified, text))
-    return bool(_NUMBER.fullmatch(text)) and not _IP_ADDRESS.fullmatch(text)
+@lru_cache(maxsize=4096, typed=True)
+def number_readings(cell: str) -> Readings:
+    if len(cell) > _CHARACTERS_MAX:
+        return {}
+    if plain := _PLAIN.fullmatch(cell):
+        whole, fraction, exponent = plain.groups("")
+        if not fraction or type(cell) is Exact:
+            return {"point": cell, "comma": cell}
+        if len(fraction) == 4 and 0 < len(whole) <= 3 and whole[0] != "0" and not exponent:
+            return {"point": cell, "comma": cell.strip().lstrip("+").replace(".", "")}
+        return {"point": cell}
+    text = _CURRENCY.sub("", _simplified(cell), count=1).strip()
+    if not (found := _SIGNED.fullmatch(text)) or (sign := _SIGNS.get(found[1] + found[4])) is None:
+        return {}
+    return {
+        mark: f"{sign}{_NOT_DIGITS.sub('', digits[1]) or 0}{'.' + digits[3] if digits[3] else ''}{found[3] or ''}"
+        for mark, pattern in _DIGITS.items()
+        if (digits := pattern.fullmatch(found[2]))
+    }
 
 
-def _simplified(character: str) -> str:
-    """ASCII for digits and marks, one character for all currency signs, one for all spaces, and none if invisible."""
-    category = unicodedata.category(character)
-    if category == "Nd":
-        return str(unicodedata.decimal(character))
-    if category.startswith(("P", "Sm")):
-        return _ARABIC_MARKS.get(character) or unicodedata.normalize("NFKC", character)
-    return {"Sc": "¤", "Zs": " ", "Cf": ""}.get(category, character)
+def integer_readings(cell: str) -> Readings:
+    """Where the effect takes only whole numbers, 1.250 has one reading, and 1.000 has two."""
+    readings = number_readings(cell)
+    parts = {mark: value.partition(".") for mark, value in readings.items()}
+    return {mark: whole for mark, (whole, _, rest) in parts.items() if whole and not rest.strip("0 ")} or readings
+
+
+def currency_of(cell: str) -> str:
+    found = _CURRENCY.search(_simplified(cell))
+    return found[0] if found else ""
+
+
+def _simplified(cell: str) -> str:
+    """The cell with ASCII in place of other digits, marks and spaces."""
+    if cell.isascii():
+        return cell
+    text = unicodedata.normalize("NFKC", cell).translate(_SIMPLER)
+    return re.sub(r"(?![0-9])\d", lambda digit: str(int(digit[0])), text)

@@ -12,6 +12,8 @@ def find(value: Any, path: str) -> Any:
 
     For ``a.b``, the key ``b`` inside ``a`` is tried first, and then a key that is literally ``a.b``.
     """
+    if "." not in path and isinstance(value, dict):
+        return value.get(path, MISSING)
     parts = path.split(".")
     for count in range(1, len(parts) + 1):
         key = ".".join(parts[:count])

@@ -1,16 +1,11 @@
 """Progress of a bulk submission: a live display on a terminal, a line every few seconds otherwise."""
 
 import asyncio
-import os
-import stat
 import sys
-from contextlib import AbstractAsyncContextManager, closing, nullcontext
-from typing import IO
+from contextlib import AbstractAsyncContextManager, nullcontext
 
 from ..app import in_background
 from ..output import Renderer
-from .formats import records
-from .layout import Layout
 from .summary import Fate, Summary
 
 _REFRESH_S = 0.1
@@ -57,26 +52,3 @@ async def _on_terminal(render: Renderer, summary: Summary, total: int | None) ->
                 await asyncio.sleep(_REFRESH_S)
         finally:
             progress.update(bar, completed=summary.fates.total(), description=text(summary), refresh=True)
-
-
-def is_regular_file(stream: IO[bytes]) -> bool:
-    try:
-        return stat.S_ISREG(os.fstat(stream.fileno()).st_mode)
-    except OSError, ValueError:
-        return False
-
-
-def count_records(stream: IO[bytes], id_field: str, encoding: str = "") -> int | None:
-    """The number of records in a regular file. Returns None for a pipe, or if a record is unreadable or too large."""
-    if not is_regular_file(stream):
-        return None
-    start, found = stream.tell(), 0
-    try:
-        with closing(records(stream, id_field, allow_sums=True, layout=Layout(encoding))) as read:
-            for _, record in read:
-                if not isinstance(record, str):
-                    return None
-                found += 1
-    finally:
-        stream.seek(start)
-    return found

@@ -2,16 +2,20 @@
 
 from collections import Counter
 from collections.abc import Iterable
+from decimal import Decimal
 
 from ...base.errors import OperationIdReused
+from ...base.values import shown
 from ...outbox.state.command_state import CommandState
 from ..output import Renderer
 from .summary import Fate, LineOutcome, Summary
 
 PROBLEMS_SHOWN = 20
 _REPEATS_SHOWN = 5
+_SKIPPED_SHOWN = 10
 
 _ALWAYS_SHOWN = ("lines", "submitted", *(fate.value for fate in Fate), "conflicts", "resumed")
+_SHOWN_IF_ANY = ("replaced", "failed_earlier", "repeated", "skipped")
 _TO_REPLACE = "if a row's command has failed, correct the row and pass --replace failed"
 
 
@@ -58,13 +62,21 @@ class Report:
         counts |= {"conflicts": found["conflicts"], "new": valid - replayed, "replayed": replayed}
         if not knows_ids:
             counts |= {"new": None, "replayed": None}
-        others = ("replaced", "failed_earlier", "formatted_numbers", "ambiguous_dates", "stopped", "interrupted")
+        others: tuple[str, ...] = (
+            "replaced",
+            "failed_earlier",
+            "formatted_numbers",
+            "ambiguous_dates",
+            "stopped",
+            "interrupted",
+        )
+        others += ("skipped", "skipped_rows", "sums")
         body = (
             counts
             | {key: found[key] for key in (*others, "unread", "problems")}
             | {"in_doubt": in_doubt, "unchecked": unchecked}
         )
-        footer = self._remarks("would only be replayed")
+        footer = self._remarks("would only be replayed", "valid")
         if in_doubt:
             footer.append(
                 f"in doubt: {in_doubt} of the replayed commands; a real run stops there until they are resolved"
@@ -77,7 +89,7 @@ class Report:
 
     def show_summary(self) -> None:
         summary = self._summary
-        footer = self._remarks("were only replayed")
+        footer = self._remarks("were only replayed", "done or replayed")
         if summary.scheduled:
             footer.append(f"scheduled for later, and not run yet: {summary.scheduled} of the replayed commands")
         if summary.reroutes:
@@ -85,7 +97,7 @@ class Report:
             footer.append(f"the leader changed {times}; the longest pause was {summary.longest_reroute_s:.1f} s")
         if summary.fates[Fate.UNKNOWN] and (summary.interrupted or summary.stopped):
             footer.append(f"commands that were committed still run; if the file is wrong:  {self._cancel}")
-        if summary.fates[Fate.UNKNOWN] or summary.fates[Fate.NOT_SUBMITTED] or summary.interrupted:
+        if summary.fates[Fate.UNKNOWN] or summary.first_error or summary.interrupted:
             footer.append("run the same command again: operation ids make it safe")
         footer += self._next_step()
         footer += sorted({f"see: fencepost explain {problem['code']}" for problem in summary.problems})
@@ -99,15 +111,22 @@ class Report:
     def _columns(self, counts: Iterable[str]) -> list[str]:
         keys = [*counts]
         if self._render.format == "table":  # TSV gets no optional columns, because scripts read it by position.
-            keys += [key for key in ("replaced", "failed_earlier") if getattr(self._summary, key)]
+            keys += [key for key in _SHOWN_IF_ANY if getattr(self._summary, key) and key not in keys]
         return [key.replace("_", " ") for key in keys]
 
-    def _remarks(self, replayed: str) -> list[str]:
-        summary, remarks = self._summary, []
-        if names := ", ".join(map(repr, summary.formatted_numbers)):
-            remarks.append(f"fields that look like a spreadsheet's errors or formatted numbers, and stay text: {names}")
-        if names := ", ".join(map(repr, summary.ambiguous_dates)):
-            remarks.append(f"fields with dates whose day and month can be swapped: {names}")
+    def _remarks(self, replayed: str, accepted: str) -> list[str]:
+        summary = self._summary
+        skipped = summary.skipped_rows[:_SKIPPED_SHOWN]
+        remarks = [f"skipped line {each['line']}, {each['as']}: {shown(each['text'])}" for each in skipped]
+        if summary.skipped > len(skipped):
+            remarks.append(f"skipped {summary.skipped - len(skipped)} more; -o json or --results lists them")
+        names = ", ".join(map(repr, summary.formatted_numbers + summary.ambiguous_dates))
+        if names and not summary.stopped:
+            remarks.append(f"converted to plain numbers and dates: {names}")
+        for name, sums in summary.sums.items():
+            of = " in the lines that were read" * (summary.unread != 0)
+            part = f", of which {sums['accepted']} is {accepted}" * (Decimal(sums["all"]) != Decimal(sums["accepted"]))
+            remarks.append(f"sum of {name!r}{of}: {sums['all']}{part}")
         if summary.failed_earlier:
             remarks.append(f"the lines that failed earlier {replayed}, not executed again")
         if self._may_replace and not self._replaces:

@@ -10,20 +10,20 @@ import shutil
 import sqlite3
 import tempfile
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import IO
 
-from ...base.errors import CommandInvalid, StorageError
+from ...base.errors import StorageError
 from ...base.fsync import fsync
 from ...base.private_files import private
 from ...base.values import dumps, json_or_text
 from ..app import UsageProblem
-from .formats import CsvRecord, Record
-from .layout import RESULT_COLUMNS, Layout, Table
+from .escapes import SIGNS, escaped
+from .layout import RESULT_COLUMNS, SKIPPED, Layout, Record, Skipped
 from .scratch import scratch_database
-from .summary import UNSURE_STATES, Fate, LineOutcome, Status
+from .summary import Fate, LineOutcome, Status, repeat_text
 
 CELL_CHARACTERS_MAX = 30_000
 """A longer result or error is cut. Excel has a limit of 32,767, and would put the rest into rows of its own."""
@@ -33,11 +33,7 @@ _UNSENT = Status(
 )
 _MISSHAPEN = "the row had too few fields"
 _STORED_AT_ONCE = 1 << 18
-_SIGNS = "-=+@\uff0d\uff1d\uff0b\uff20"
-_is_plain = re.compile(r"\w[\w .:/~-]{0,999}|-\d{1,99}(?:\.\d{1,99})?", re.ASCII).fullmatch
-_CHANGING_NUMBER = re.compile(r"0\d+|\d{12,}|\d+[.,]\d*0|\d+[Ee]\d+")
-_FORMULA = re.compile(rf"""[\s"']*[{_SIGNS}]""")
-_INNER_FORMULA = re.compile(rf'[,;|](?="*[{_SIGNS}])')
+_INNER_FORMULA = re.compile(rf'[,;|](?="*[{SIGNS}])')
 _CONTROL = re.compile(r"[\x00-\x1f\x7f\x85\u2028\u2029\ud800-\udfff]")
 _NEEDS_QUOTES = re.compile(r'[,;|\t"\r\n]|^ ')
 
@@ -49,6 +45,8 @@ class Results:
     """
 
     def __init__(self, path: Path, layout: Layout, stack: ExitStack) -> None:
+        if path.suffix.lower() in (".xlsx", ".xls", ".ods"):
+            raise UsageProblem(f"--results {path}: the results are CSV, so name them .csv; nothing was sent")
         self._is_device = path.exists() and not path.is_file()
         self.path = path if self._is_device else path.resolve()
         try:
@@ -64,31 +62,37 @@ class Results:
         self._open: dict[int, str | list[str]] = {}
         """The rows that have been read and have not ended."""
         layout.rows = self._open
+        self._skipped: dict[int, Skipped] = {}
         self._records: Iterator[Record] = iter(())
         self._reading = threading.Lock()
         self._database = scratch_database("CREATE TABLE results (line INTEGER, text BLOB)", stack)
         self._formatted: list[tuple[int, bytes]] = []
         self._formatted_bytes = 0
         self._failure: Exception | None = None
-        self._shape: _CsvShape | None = None
+        self._shape = _CsvShape(layout)
 
     def watch(self, records: Iterator[Record]) -> Iterator[Record]:
         """Pass the records on. The iterator may be used on another thread."""
         self._records = records
-        while True:
-            with self._reading:
-                if (record := self._read()) is None:
-                    return
-            yield record
+        return iter(self._read_alone, None)
+
+    def _read_alone(self) -> Record | None:
+        with self._reading:
+            return self._read()
 
     def _read(self) -> Record | None:
-        if (record := next(self._records, None)) is not None and not isinstance(record[1], CsvRecord):
-            self._open.setdefault(record[0], "" if isinstance(record[1], CommandInvalid) else record[1])
+        if (record := next(self._records, None)) is not None:
+            self._open.setdefault(record[0], record[1] if isinstance(record[1], str) else "")
+            if isinstance(record[1], Skipped):
+                self._skipped[record[0]] = record[1]
         return record
 
-    def add(self, ending: LineOutcome) -> None:
+    def add(self, ending: LineOutcome, repeats: int = 0) -> None:
+        """``repeats`` is the earlier line that has the same command, and so has its state."""
         line, operation_id, fate, error, status, _ = ending
-        if status is not None:
+        if repeats:
+            status = Status("repeated", "", repeat_text(repeats))
+        elif status is not None:
             status = status._replace(state="replaced") if status.error and ending.was_replaced else status
         elif fate is Fate.NOT_SUBMITTED:
             status = _UNSENT._replace(error=f"{_UNSENT.error} ({error.code})") if error else _UNSENT
@@ -96,26 +100,29 @@ class Results:
             status = Status(fate.words, "", error.message if error else "the run ended before the answer; run it again")
         self._add(line, operation_id, status)
 
+    def add_unsent(self, line: int) -> None:
+        """Add a row that is skipped, or that the run has not got to."""
+        if row := self._skipped.pop(line, None):
+            self._add(line, "", Status(SKIPPED, "", f"the row is {row.what}"))
+        else:
+            self._add(line, "", _UNSENT)
+
     def _add(self, line: int, operation_id: str, status: Status) -> None:
-        row, table = self._open.pop(line, ""), self._layout.table
-        if table is None:
+        row, layout = self._open.pop(line, ""), self._layout
+        if not layout.head:
             text = _json_line(line, str(row), operation_id, status)
-        elif line < len(table.head):
+        elif line < layout.head[-1][0]:
             return  # A line above the header stays where it is.
         else:
-            self._shape = self._shape or _CsvShape(table, self._layout.encoding)
-            # If a spreadsheet changed this copy of the id too, the next run could not notice the change.
-            if status.state in UNSURE_STATES and _CHANGING_NUMBER.fullmatch(operation_id):
-                operation_id = f"'{operation_id}"
             # Empty rows are kept, so that each row has the same number in both files.
-            text = self._shape.ending * self._layout.gaps.pop(line, 0) + self._shape.line(row, operation_id, *status)
+            text = layout.ending * layout.gaps.pop(line, 0) + self._shape.line(list(row), operation_id, status)
         self._formatted.append((line, data := self._encoded(text)))
         self._formatted_bytes += len(data)
         if self._formatted_bytes > _STORED_AT_ONCE:
             self._store()
 
     def _encoded(self, text: str) -> bytes:
-        encoding = "utf-8" if self._layout.table is None else self._layout.encoding
+        encoding = self._layout.encoding if self._layout.head else "utf-8"
         try:
             return text.encode(encoding, "surrogateescape")  # Bytes that could not be decoded are written back.
         except UnicodeError:
@@ -135,23 +142,19 @@ class Results:
         if reads_rest:
             with self._reading:
                 while record := self._read():
-                    self._add(record[0], "", _UNSENT)
+                    self.add_unsent(record[0])
         for line in list(self._open):
-            self._add(line, "", _UNSENT)
+            self.add_unsent(line)
         self._store()
         try:
             if self._failure is not None:
                 raise self._failure
             with self._opened() as file:
-                if table := self._layout.table:
-                    header = _CsvShape(table, self._layout.encoding).header()
-                    file.write(self._layout.mark + self._encoded("".join(table.head[:-1]) + header))
+                if self._layout.head:
+                    file.write(self._layout.mark + self._encoded(self._shape.head()))
                 file.writelines(
                     row[0] for row in self._database.execute("SELECT text FROM results ORDER BY line, rowid")
                 )
-                if reads_rest:
-                    with suppress(CommandInvalid):  # The run has already reported that the input cannot be read.
-                        file.writelines(map(self._encoded, self._layout.unparsed))
         except (OSError, sqlite3.Error) as error:
             raise StorageError(
                 f"--results {self.path} was not written: {getattr(error, 'strerror', None) or error}",
@@ -184,40 +187,42 @@ def _json_line(line: int, text: str, operation_id: str, status: Status) -> str:
 
 
 class _CsvShape:
-    """Formats rows as the input does. Their own cells are not changed, so that the file can be submitted again."""
+    """Formats rows as the input does, and so that a spreadsheet neither runs nor changes a cell."""
 
-    def __init__(self, table: Table, encoding: str) -> None:
-        self._table, self._encoding = table, encoding
-        self._separator = table.delimiter + " " * table.is_padded
-        self.ending = table.head[-1][len(table.head[-1].rstrip("\r\n")) :] or "\n"
-        self._earlier_results = table.result_positions
+    def __init__(self, layout: Layout) -> None:
+        self._layout = layout
 
-    def header(self) -> str:
-        return self.line(self._table.header if self._earlier_results else self._table.head[-1], *RESULT_COLUMNS)
+    def head(self) -> str:
+        *above, (_, header) = self._layout.head
+        rows = [*(cells for _, cells in above), [*header, *RESULT_COLUMNS]]
+        return "".join(self._joined(map(escaped, cells)) for cells in rows)
 
-    def line(self, row: str | list[str], *outcome: str) -> str:
-        added = [each and (each if _is_plain(each) else self._inert(each)) for each in outcome]
-        if row and isinstance(row, str):
-            return self._separator.join((row.rstrip("\r\n"), *added)) + self.ending
+    def line(self, row: list[str], operation_id: str, status: Status) -> str:
         # Pad or cut the row to the header's width, so that the results land in their columns. A row of the wrong length
         # also gets extra fields after the results, so that it is refused again unless the user corrects it.
-        width = len(self._table.header)
-        own = [*row[:width], *[""] * (width - len(row))]
-        own = [cell for at, cell in enumerate(own) if at not in self._earlier_results]
-        beyond = [_MISSHAPEN] if 0 < len(row) < width else row[width:]
-        return self._separator.join((*map(_quoted, own), *added, *map(_quoted, beyond))) + self.ending
+        width, id_at = len(self._layout.head[-1][1]), self._layout.id_at
+        own = [escaped(cell, is_name=at == id_at) for at, cell in enumerate(row)] + [""] * (width - len(row))
+        beyond = [_MISSHAPEN] if 0 < len(row) < width else own[width:]
+        added = (
+            escaped(operation_id, is_name=True),
+            status.state,
+            self._inert(status.result),
+            self._inert(status.error),
+        )
+        return self._joined((*own[:width], *added, *beyond))
+
+    def _joined(self, cells: Iterable[str]) -> str:
+        return (self._layout.delimiter + " " * self._layout.is_padded).join(map(_quoted, cells)) + self._layout.ending
 
     def _inert(self, text: str) -> str:
-        """Escape the text so that no spreadsheet runs it as a formula, even one that assumes another delimiter."""
+        """A result or an error is never read back. A space in place of an inner apostrophe keeps its JSON valid."""
         if not text.isascii():
-            text = text.encode(self._encoding, "backslashreplace").decode(self._encoding)
+            text = text.encode(self._layout.encoding, "backslashreplace").decode(self._layout.encoding)
         if len(text) > CELL_CHARACTERS_MAX:
             text = text[:CELL_CHARACTERS_MAX] + "..."
         if not text.isprintable():
             text = _CONTROL.sub(" ", text)
-        if _INNER_FORMULA.search(text):
-            text = _INNER_FORMULA.sub(r"\g<0> ", text)
-        return _quoted(f"'{text}" if _FORMULA.match(text) else text)
+        return text and escaped(_INNER_FORMULA.sub(r"\g<0> ", text))
 
 
 def _quoted(cell: str) -> str:

@@ -3,25 +3,29 @@
 import asyncio
 import threading
 from collections.abc import AsyncGenerator, Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
+
+import msgspec
 
 from ...api.checks import Forecast
 from ...base.errors import CommandInvalid, FencepostError
 from ...base.values import encode, shown
 from ...outbox.state.codec import Command, check_command, with_metadata, with_trace
 from ..payload import parse_json
-from .fields import FieldCheck, FieldMissing, lack
-from .formats import CsvRecord, Record
+from .fields import NOT_UTF8, FieldCheck, Fields, lack
+from .layout import Cells, Doubt, Record
 from .paths import MISSING, find, has_field, similar_path
 from .summary import Fate, LineOutcome, concerns_one_line
-from .sums import Cells
 
-_READ_AHEAD = 1024
-_BATCH_MAX = 256
+BATCH_MAX = 1000
+_BATCH_CHARACTERS = 1 << 20
+_encode_cells = msgspec.json.Encoder(order="sorted").encode
+"""Gives the same bytes as ``encode``, faster."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Row:
     """A valid line of the input."""
 
@@ -33,8 +37,8 @@ class Row:
     """The id in the input line; set only if the leader was asked for a forecast. If the line maps to a replacement,
     ``command`` has the replacement's id instead."""
     forecast: Forecast | None = None
-    is_repeat: bool = False
-    """Whether an earlier line is known to have the same command."""
+    repeats: int = 0
+    """The earlier line that has the same command, if any."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,6 +49,7 @@ class Refusal:
     operation_id: str
     error: FencepostError
     stops_run: bool = False
+    cells: Cells | None = None
 
     @property
     def ending(self) -> LineOutcome:
@@ -52,20 +57,16 @@ class Refusal:
         return LineOutcome(self.line, self.operation_id, fate, self.error)
 
 
-def parse_row(resource: str, effect: str, check: FieldCheck, line: int, text: str | CommandInvalid) -> Row | Refusal:
+def parse_row(
+    resource: str, effect: str, check: FieldCheck, line: int, record: str | Cells | CommandInvalid
+) -> Row | Refusal:
     """Parse one record as a command for ``resource`` and ``effect``."""
-    if isinstance(text, CommandInvalid):
-        return Refusal(line, "", text)
-    operation_id, fields, is_csv = "", check.fields, isinstance(text, CsvRecord)
+    if isinstance(record, CommandInvalid):
+        return Refusal(line, "", record, stops_run=isinstance(record, Doubt))
+    operation_id, fields, cells = "", check.fields, None if isinstance(record, str) else record
+    is_csv = cells is not None
     try:
-        try:
-            text.encode()
-        except UnicodeEncodeError as error:
-            advice = "save the file as UTF-8, or name its encoding, as in --encoding cp1252"
-            raise CommandInvalid(f"not UTF-8 at character {error.start + 1}; {advice}") from error
-        value = parse_json(text)
-        if fields.columns:
-            value = fields.renamed(value, is_csv=is_csv)
+        value = _parsed(record, fields) if isinstance(record, str) else record
         operation_id = fields.id_prefix + _name(value, fields.operation_id, "id")
         check.record(line, value, is_csv=is_csv)
         has_lane = fields.lane and (fields.lane_required or find(value, fields.lane) not in (MISSING, None, ""))
@@ -73,13 +74,22 @@ def parse_row(resource: str, effect: str, check: FieldCheck, line: int, text: st
         payload = value if not fields.payload else find(value, fields.payload)
         if payload is MISSING:
             raise CommandInvalid(lack("the line", value, fields.payload, "payload"))
-        command = Command(operation_id, resource, effect, lane, encode(payload))
+        command = Command(operation_id, resource, effect, lane, _encode_cells(payload) if is_csv else encode(payload))
         if fields.metadata or fields.shared_metadata:
             command = with_metadata(command, fields.shared_metadata | _metadata(value, fields.metadata, is_csv))
         check_command(command)
     except CommandInvalid as error:
-        return Refusal(line, operation_id, error, stops_run=isinstance(error, FieldMissing))
-    return Row(line, with_trace(command, fields.trace), text.cells if isinstance(text, CsvRecord) else None)
+        return Refusal(line, operation_id, error, isinstance(error, Doubt), cells)
+    return Row(line, with_trace(command, fields.trace), cells)
+
+
+def _parsed(text: str, fields: Fields) -> Any:
+    try:
+        text.encode()
+    except UnicodeEncodeError as error:
+        raise CommandInvalid(f"character {error.start + 1} is {NOT_UTF8}") from error
+    value = parse_json(text)
+    return fields.renamed(value, is_csv=False) if fields.columns else value
 
 
 def _name(value: Any, path: str, what: str) -> str:
@@ -104,44 +114,47 @@ def _metadata(value: Any, paths: tuple[str, ...], is_csv: bool) -> dict[str, str
     return {key: str(each) if type(each) is int else each for key, each in given.items()}
 
 
-async def read_ahead(records: Iterator[Record]) -> AsyncGenerator[list[Record]]:
-    """Iterate without blocking the loop, in batches of the records that have arrived.
+async def read_ahead(records: Iterator[Record], *, is_file: bool) -> AsyncGenerator[list[Record]]:
+    """Iterate without blocking the loop, in batches. Those of a pipe have the records that have arrived.
 
-    A daemon thread reads a bounded amount ahead, so that an idle pipe blocks neither the loop nor the exit.
+    A daemon thread reads one batch ahead, so that an idle pipe blocks neither the loop nor the exit.
     """
-    loop = asyncio.get_running_loop()
-    queue: asyncio.Queue[Record | Exception | None] = asyncio.Queue()
-    room = threading.Semaphore(_READ_AHEAD)
+    loop, has_batch = asyncio.get_running_loop(), asyncio.Event()
+    changed = threading.Condition()
+    batch: list[Record] = []
+    size, is_over, failure = 0, False, list[Exception]()
 
-    def hand_over(item: Record | Exception | None) -> bool:
-        try:
-            loop.call_soon_threadsafe(queue.put_nowait, item)
-        except RuntimeError:  # The loop is closed.
-            return False
-        return True
-
-    def weight(record: Record) -> int:
-        return min(_READ_AHEAD, 1 + len(str(record[1])) // 65536)
+    def wake() -> None:
+        with suppress(RuntimeError):  # The loop is closed.
+            loop.call_soon_threadsafe(has_batch.set)
 
     def read() -> None:
+        nonlocal size, is_over
         try:
             for record in records:
-                for _ in range(weight(record)):
-                    room.acquire()
-                if not hand_over(record):
-                    return
+                value = record[1]
+                with changed:
+                    batch.append(record)
+                    size += sum(map(len, value.values())) if isinstance(value, dict) else len(str(value))
+                    is_full = len(batch) == BATCH_MAX or size > _BATCH_CHARACTERS
+                    if is_full or (len(batch) == 1 and not is_file):
+                        wake()
+                    if is_full:
+                        changed.wait_for(lambda: not batch)
         except Exception as error:  # re-raise it in the event loop, if the run is still reading
-            hand_over(error)
-        hand_over(None)
+            failure.append(error)
+        is_over = True
+        wake()
 
     threading.Thread(target=read, name="bulk-input", daemon=True).start()
-    batch: list[Record] = []
-    while isinstance(item := await queue.get(), tuple):
-        batch.append(item)
-        if queue.empty() or len(batch) == _BATCH_MAX:
-            room.release(sum(map(weight, batch)))
-            yield batch
-            batch = []
-    yield batch
-    if item is not None:
-        raise item
+    is_last = False
+    while not is_last:
+        await has_batch.wait()
+        has_batch.clear()
+        with changed:
+            is_last, taken, size = is_over, batch[:], 0
+            batch.clear()
+            changed.notify()
+        yield taken
+    if failure:
+        raise failure[0]

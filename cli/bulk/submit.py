@@ -2,56 +2,41 @@
 
 import asyncio
 import os
-import shlex
-from collections.abc import AsyncIterator, Iterable, Iterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
-from itertools import starmap
 from typing import IO, Any
 
 from ...client.api import restart_timeouts, use_strict_lanes, watch_unsure_replays
 from ...outbox.requests import Answer, Wait
-from ...outbox.state.codec import Command, check_command
+from ...outbox.state.codec import Command
 from ...outbox.state.command_state import CommandState
 from ...outbox.state.record import AT_REST
 from ..app import CLIENT_TIMEOUT_S, Session, UsageProblem, hangup_terminates, run_async
 from ..input_files import open_source
-from ..metadata import environment_trace, metadata_option
 from ..scheduled import not_due, scheduled_beyond
 from ..unknown_names import warning_if_unknown
-from .fields import FieldCheck, Fields, mapping_option
+from .earlier import Earlier
 from .forecasts import Forecaster, Rehearsal
-from .formats import records
 from .journal import Journal
-from .layout import Layout
-from .oddities import with_warnings
-from .progress import count_records, is_regular_file, progress_display
+from .layout import Cells, Record, Skipped
+from .progress import progress_display
+from .reader import Reader
 from .replays import OwnRepeats, Sender
 from .report import Report
 from .results import Results
-from .rows import Refusal, Row, parse_row, read_ahead
+from .rows import Refusal, Row
 from .run import BulkRun
-from .summary import Fate, LineOutcome, Status, Summary
+from .source import is_regular_file
+from .summary import Fate, LineOutcome, Status, Summary, repeat_text
+from .sums import Sums
 from .target import ExtraFields, Target, with_checked_header
 
 
 def submit_bulk(session: Session, resource: str, effect: str, source: str, wait: Wait, options: dict[str, Any]) -> int:
-    fields = Fields(
-        operation_id=options["id_field"],
-        id_prefix=options["id_prefix"],
-        lane=options["lane_field"],
-        payload=options["payload_field"],
-        lane_required=options["lane_missing"] == "error",
-        lane_column_optional=options["lane_missing_is_chosen"],
-        metadata=options["metadata_field"],
-        shared_metadata=metadata_option(options["metadata"]),
-        trace=environment_trace(),
-    ).mapped(mapping_option(options["map"]))
-    # Report an invalid name or prefix once, not for every line.
-    check_command(Command(f"{fields.id_prefix}-", resource, effect, "", b""))
     with hangup_terminates(), ExitStack() as stack:
         # Whatever may block is done before the event loop starts, because it would keep the loop from handling signals.
-        bulk = _Bulk(session, resource, effect, fields, open_source(source, stack), options, stack)
+        bulk = _Bulk(session, resource, effect, open_source(source, stack), options, stack)
         try:
             run_async(bulk.rehearse if options["dry_run"] else partial(bulk.run, wait))
         finally:
@@ -63,36 +48,31 @@ class _Bulk:
     """Connects the reader, the cluster and the reports, for a dry run or a real one."""
 
     def __init__(
-        self,
-        session: Session,
-        resource: str,
-        effect: str,
-        fields: Fields,
-        stream: IO[bytes],
-        options: dict[str, Any],
-        stack: ExitStack,
+        self, session: Session, resource: str, effect: str, stream: IO[bytes], options: dict[str, Any], stack: ExitStack
     ) -> None:
-        self._session, self._options, self._stack = session, options, stack
+        self._session, self._options = session, options
         self._resource, self._effect = resource, effect
         self._warn, self._timeout_s = session.render.warning, session.settings.timeout_s(CLIENT_TIMEOUT_S)
         self.summary = Summary(stop_on_error=options["stop_on_error"])
-        self._has_begun, self._is_file = False, is_regular_file(stream)
-        self._cancel = shlex.join(("fencepost", "command", "cancel", "--resource", resource, "--effect", effect))
+        self._cancel = options["cancel_command"]
         self._report = Report(session.render, self.summary, self._cancel, replaces=bool(options["replace"]))
-        self._check = FieldCheck(fields, self._warn)
-        id_column = fields.column(fields.operation_id)
-        self._layout = layout = Layout(options["encoding"])
-        self._total = None if session.render.quiet else count_records(stream, id_column, options["encoding"])
+        self._reader = Reader(resource, effect, stream, options, self._warn, stack)
+        self._source = self._reader.source
+        self._earlier = Earlier(stack)
+        self._has_begun = False
+        self._records: Iterator[Record] = iter(())
+        self._sums: Sums | None = None
+        self._open_cells: dict[int, Cells] = {}
+        """By line, the cells of the rows that have not ended."""
+        self._open_repeats: dict[int, int] = {}
+        """For each such row that repeats an earlier line, that line."""
         self._client = session.client(timeout_s=CLIENT_TIMEOUT_S)
         self._results = None
         if options["results"] is not None:
             _check_distinct(options["results"], stream, options["resume_file"])
-            self._results = Results(options["results"], layout, stack)
+            self._results = Results(options["results"], self._source.layout, stack)
         file = None if options["dry_run"] else options["resume_file"]
         self._journal = file and Journal(file, self._client, self._warn, stack, keeps_results=bool(self._results))
-        others = [*map(fields.column, (fields.lane, fields.payload, *fields.metadata)), *fields.columns.values()]
-        found = records(stream, id_column, other_fields=others, allow_sums=options["allow_sums"], layout=layout)
-        self._records = found if self._results is None else self._results.watch(found)
 
     async def run(self, wait: Wait) -> None:
         session, client, options = self._session, self._client, self._options
@@ -107,7 +87,7 @@ class _Bulk:
         async with client, names:
             use_strict_lanes(client)
             target = await self._target()
-            rows = self._rows(Forecaster(client, options["replace"], self._report, self._stack), target)
+            rows = self._rows(Forecaster(client, options["replace"], self._report.warn, self._earlier), target)
             if not options["allow_missing_fields"]:
                 rows = with_checked_header(rows, target, client, self._warn)
             submitter = OwnRepeats(Sender(client, self._warn), target.last_index)
@@ -120,8 +100,9 @@ class _Bulk:
             )
             try:
                 with self._counting():
-                    async with progress_display(session.render, self.summary, self._total):
-                        await run.run(with_warnings(rows, self._check, self._warn, self.summary, self._layout))
+                    if await self._is_clear(target):
+                        async with progress_display(session.render, self.summary, self.summary.total):
+                            await run.run(rows)
             finally:
                 self.summary.reroutes, self.summary.longest_reroute_s = client.reroutes.count, client.reroutes.longest_s
                 self._report.show_summary()
@@ -135,12 +116,12 @@ class _Bulk:
             elif target.failure:
                 self._warn(f"the payloads are not compared with the effect: {target.failure}")
             kinds, needs_leader = self._options["replace"], self._options["check_names"]
-            rehearsal = Rehearsal(client, kinds, self._report, self._stack, target, needs_leader=needs_leader)
+            rehearsal = Rehearsal(client, kinds, self._report.warn, self._earlier, target, needs_leader=needs_leader)
             try:
                 with self._counting():
-                    async for row in with_warnings(
-                        self._rows(rehearsal, target), self._check, self._warn, summary, self._layout
-                    ):
+                    if not await self._is_clear(target):
+                        return
+                    async for row in self._rows(rehearsal, target):
                         ending = self._foreseen(row, rehearsal.knows_ids) if isinstance(row, Row) else row.ending
                         self._ended(ending)
                         if summary.count(ending, stops=isinstance(row, Refusal) and row.stops_run):
@@ -153,10 +134,8 @@ class _Bulk:
     def _foreseen(self, row: Row, knows_ids: bool) -> LineOutcome:
         forecast, summary = row.forecast, self.summary
         assert forecast is not None
-        if row.is_repeat:
-            summary.repeated += 1
-        elif forecast.state is None:
-            summary.replaced += bool(forecast.replaces)
+        if forecast.state is None or row.repeats:
+            summary.replaced += bool(forecast.replaces and not row.repeats)
         else:
             summary.known[forecast.state] += 1
             if forecast.state in AT_REST - {CommandState.SUCCEEDED}:
@@ -168,13 +147,13 @@ class _Bulk:
         return LineOutcome(row.line, forecast.id, Fate.DONE, None, status)
 
     def write_results(self) -> None:
-        if self._results is None or not self._has_begun:
+        if self._results is None or not (self._has_begun or self.summary.stopped):
             return
         fates, is_dry = self.summary.fates, self._options["dry_run"]
         has_outcomes = not is_dry and fates.total() > fates[Fate.REFUSED] + fates[Fate.NOT_SUBMITTED]
-        if has_outcomes or not self._results.is_earlier:
-            self._results.write(reads_rest=self._is_file)
-        else:
+        if has_outcomes or (self._has_begun and not self._results.is_earlier):
+            self._results.write(reads_rest=self._source.is_file)
+        elif self._results.is_earlier:
             why = "this is a dry run" if is_dry else "this run has no outcome for any row"
             self._warn(f"--results {self._options['results']} is from an earlier run, and is kept because {why}")
 
@@ -182,42 +161,73 @@ class _Bulk:
         needed = self._options["check_names"]
         return await Target.look_up(self._client, self._resource, self._effect, self._timeout_s, needed=needed)
 
+    async def _is_clear(self, target: Target) -> bool:
+        """Survey a file, and report its doubts."""
+        doubts = await self._reader.doubts(target)
+        self.summary.total = self._source.count
+        for doubt in doubts:
+            self.summary.count(doubt.ending, stops=True)
+            self._report.problem(doubt.ending)
+        if not doubts:
+            records = self._source.records(target)
+            self._records = records if self._results is None else self._results.watch(records)
+            self._has_begun = True
+        return not doubts
+
     async def _rows(self, forecaster: Forecaster, target: Target) -> AsyncIterator[Row | Refusal]:
-        parse = partial(parse_row, self._resource, self._effect, self._check)
         extra_fields = ExtraFields(
             target,
             self._client,
-            self._check.fields.named_in_payload(),
+            self._reader.fields.named_in_payload(),
             replaces=bool(self._options["replace"]),
             checks_header=not self._options["allow_missing_fields"],
         )
-        async for batch in read_ahead(self._records):
-            rows: Iterable[Row | Refusal] = starmap(parse, batch)
+        async for rows in self._reader.batches(self._records, self._skipped):
+            self._open_cells |= {row.line: row.cells for row in rows if row.cells}
             if target.may_wait:
                 rows = await extra_fields.check(rows)
-            is_results_file = self._layout.table is not None and self._layout.table.result_positions
-            if is_results_file or self._options["dry_run"] or self._options["replace"]:
-                rows = await forecaster.foresee(list(rows))
+            if self._source.layout.is_results_file or self._options["dry_run"] or self._options["replace"]:
+                rows = await forecaster.foresee(rows)
+            else:
+                self._earlier.mark_repeats(rows)
+            self._open_repeats |= {row.line: row.repeats for row in rows if isinstance(row, Row) and row.repeats}
             for row in rows:
                 yield row
+
+    def _skipped(self, line: int, row: Skipped) -> None:
+        self.summary.skip(line, row)
+        if self._results is not None:
+            self._results.add_unsent(line)
 
     def _ended(self, ending: LineOutcome) -> None:
         if ending.error is not None or (ending.status and ending.status.error) or ending.fate is Fate.FAILED:
             self._report.problem(ending)
+        cells, repeats = self._open_cells.pop(ending.line, None), self._open_repeats.pop(ending.line, 0)
+        if repeats := 0 if ending.fate in (Fate.REFUSED, Fate.NOT_SUBMITTED) else repeats:
+            self.summary.repeated += 1
+            if cells:  # JSON often comes from a program that delivers some events twice.
+                self._report.warn(ending.line, ending.operation_id, repeat_text(repeats))
+        elif cells and self._source.table:
+            self._sums = self._sums or Sums(self._source.table.amounts)
+            self._sums.add(cells, is_accepted=ending.fate in (Fate.DONE, Fate.REPLAYED))
         if self._results is not None:
-            self._results.add(ending)
+            self._results.add(ending, repeats)
 
     @contextmanager
     def _counting(self) -> Iterator[None]:
         """Complete the summary when the block ends, also if it is interrupted."""
-        self._has_begun, interrupted = True, False
+        summary, interrupted = self.summary, False
         try:
             yield
         except asyncio.CancelledError:
             interrupted = True
             raise
         finally:
-            self.summary.close(self._total, interrupted=interrupted)
+            summary.sums = self._sums.as_dict() if self._sums else {}
+            if table := self._source.table:
+                summary.formatted_numbers = table.formatted(dates=False)
+                summary.ambiguous_dates = table.formatted(dates=True)
+            summary.close(self._reader.count, interrupted=interrupted)
 
 
 def _check_distinct(results: os.PathLike[str], stream: IO[bytes], resume_file: os.PathLike[str] | None) -> None:

@@ -10,8 +10,10 @@ from ...base.errors import CommandFailed, FencepostError, Outcome
 from ...client.lanes import REFUSALS
 from ...outbox.state.revival import replacement_in
 from ..scheduled import NotDue
+from .layout import Skipped
 
 PROBLEMS_MAX = 1000
+_SKIPPED_CHARACTERS = 80
 
 
 class Fate(StrEnum):
@@ -77,6 +79,10 @@ class Unconfirmed(errors.OutcomeUnknown):
     """The resume file has an outcome for a command that the cluster does not know."""
 
 
+def repeat_text(first_line: int) -> str:
+    return f"it repeats line {first_line}, and runs only once; if it is meant as a second command, give it its own id"
+
+
 def concerns_one_line(error: FencepostError) -> bool:
     """Any other error concerns the cluster or the connection, and stops the run."""
     return isinstance(error, (*REFUSALS, CommandFailed, Unconfirmed, NotDue))
@@ -97,13 +103,19 @@ class Summary:
     failed_earlier: int = 0
     """Lines whose command has failed, and was submitted by an earlier run or line."""
     repeated: int = 0
-    """In a dry run, the lines that equal an earlier one."""
+    """The lines that equal an earlier one."""
     known: Counter[str] = field(default_factory=Counter)
     """In a dry run, the lines whose command the cluster already has, by the command's state. It omits ``repeated``."""
     formatted_numbers: list[str] = field(default_factory=list)
-    """The CSV columns that have values such as ``12,50`` or ``#DIV/0!``."""
+    """The columns that have values such as ``12,50``."""
     ambiguous_dates: list[str] = field(default_factory=list)
-    """The CSV columns that have values such as ``04/01/2027``."""
+    """The columns that have values such as ``04/01/2027``."""
+    sums: dict[str, dict[str, str]] = field(default_factory=dict)
+    skipped: int = 0
+    """A spreadsheet's titles, totals and notes. They are not among the lines."""
+    skipped_rows: list[dict[str, Any]] = field(default_factory=list)
+    total: int | None = None
+    """How many lines the input has, if that is known."""
     reroutes: int = 0
     """How often the client switched to another node."""
     longest_reroute_s: float = 0.0
@@ -141,13 +153,17 @@ class Summary:
         self.first_error = None if concerns_one_line(error) else error
         return True
 
-    def close(self, total: int | None, *, interrupted: bool) -> None:
-        """``total`` is the number of lines in the input, if it is known."""
+    def skip(self, line: int, row: Skipped) -> None:
+        self.skipped += 1
+        if len(self.skipped_rows) < PROBLEMS_MAX:
+            self.skipped_rows.append({"line": line, "as": row.what, "text": row.text[:_SKIPPED_CHARACTERS]})
+
+    def close(self, read: int, *, interrupted: bool) -> None:
+        """``read`` is how many lines have been taken from the input. The results file has at least those."""
         self.interrupted = interrupted
         if interrupted or self.stopped:
-            self.unread = None if total is None else max(total - self.fates.total(), 0)
-        if interrupted:
-            self.fates[Fate.NOT_SUBMITTED] += self.unread or 0
+            self.unread = None if self.total is None else max(self.total - self.fates.total(), 0)
+            self.fates[Fate.NOT_SUBMITTED] += max((self.total or read) - self.fates.total(), 0)
 
     def as_dict(self) -> dict[str, Any]:
         return {
@@ -159,6 +175,10 @@ class Summary:
             "scheduled": self.scheduled,
             "replaced": self.replaced,
             "failed_earlier": self.failed_earlier,
+            "repeated": self.repeated,
+            "skipped": self.skipped,
+            "skipped_rows": self.skipped_rows,
+            "sums": self.sums,
             "formatted_numbers": self.formatted_numbers,
             "ambiguous_dates": self.ambiguous_dates,
             "reroutes": self.reroutes,

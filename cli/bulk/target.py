@@ -9,6 +9,7 @@ from itertools import compress
 from ...api.resources import GetEffectFields
 from ...api.status import GetStatus
 from ...base.errors import CommandInvalid, FencepostError
+from ...base.field_kinds import FieldKinds, unknown_kinds
 from ...base.principal import PermissionDenied
 from ...base.shapes import Shape, columns_metadata, lacks_fields, unknown_fields
 from ...base.values import parse, shown
@@ -30,6 +31,7 @@ class Target:
     """The fields that every payload needs."""
     shapes: list[Shape] = field(default_factory=list)
     """The type of the effect's handler, if that takes no other fields."""
+    kinds: FieldKinds = field(default_factory=unknown_kinds)
     may_wait: bool = True
     """False if no extra field can keep a command or its follow-up waiting."""
     failure: str = ""
@@ -64,6 +66,7 @@ class Target:
             try:
                 fields = await client.ask(GetEffectFields(resource, effect), timeout_s=timeout_s)
                 target.required, target.shapes, target.may_wait = fields.required, fields.shapes, fields.may_wait
+                target.kinds = fields.kinds
             except FencepostError as error:
                 target.failure = error.message
 

@@ -23,6 +23,7 @@ from ....base.errors import CommandInvalid, OutcomeUnknown, WrongState
 from ....client.api import Client
 from ...app import Session, UsageProblem, confirm, dry_run_option, in_background, subcommand, yes_option
 from ...output import PARTLY_COMMITTED, Renderer
+from .bulk_options import FILE_OPTIONS, file_options, is_given
 from .command import filter_options, find_commands, list_columns
 from .request_batch import RequestBatch
 
@@ -64,15 +65,29 @@ def _selection(command: Callable[..., None]) -> Callable[..., None]:
     examples=(
         "fencepost command cancel order-1001 --note 'ordered twice'",
         "fencepost command cancel --resource ledger --lane alice --dry-run",
+        "fencepost command cancel --resource bank --effect pay --bulk @february.csv --id-prefix FEB-",
     ),
     help="Cancel a command. The answer is definite if no attempt can have taken effect. Otherwise it is 'requested': "
-    "no further attempt starts, and the command is cancelled once it turns out not to have been applied."
-    + _SELECTION_HELP,
+    "no further attempt starts, and the command is cancelled once it turns out not to have been applied. "
+    "--bulk selects exactly the commands of a file, given the options with which it was submitted." + _SELECTION_HELP,
 )
 @_selection
 @_note
-def cancel(session: Session, note: str, **selection: Any) -> None:
-    _run(session, "cancel", CancelMany([], note), **selection)
+@click.option("--bulk", metavar="-|@FILE", help="Only the commands of this file. Needs --resource and --effect.")
+@file_options
+def cancel(session: Session, note: str, bulk: str | None, **selection: Any) -> None:
+    options = {name: selection.pop(name) for name in FILE_OPTIONS}
+    resource, effect, among = selection["resource"], selection["effect"], None
+    if bulk is not None:
+        if not (resource and effect and (bulk == "-" or bulk.startswith("@"))) or selection["limit"]:
+            raise click.UsageError("--bulk takes @FILE or -, needs --resource and --effect, and takes no --limit")
+        from ...bulk.cancel import ids_of_file  # Imported late, so that the other requests start quickly.
+
+        options["lane_missing_is_chosen"] = is_given("lane_missing")
+        among = ids_of_file(session, resource, effect, bulk, options)
+    elif any(map(is_given, FILE_OPTIONS)):
+        raise click.UsageError("the options for reading a file need --bulk")
+    _run(session, "cancel", CancelMany([], note), among=among, **selection)
 
 
 @subcommand(
@@ -182,6 +197,7 @@ def _run(
     everything: bool,
     dry_run: bool,
     yes: bool,
+    among: set[str] | None = None,
     **filters: Any,
 ) -> None:
     filtered = everything or any(value is not None for value in (state, *filters.values()))
@@ -196,6 +212,8 @@ def _run(
         rows, following = session.run(lambda client: find_commands(client, states, **filters))
         if following is not None:
             session.render.notice(f"more may match: --after-index {following}")
+        if among is not None:
+            rows = [row for row in rows if row.id in among]
         if verb == "discard" and state == "failed":
             rows = [row for row in rows if row.discardable]
         if verb == "redrive" and (unwanted := [row for row in rows if row.cancel_asked_ns]):

@@ -1,7 +1,6 @@
 """``fencepost submit``: one command, or a file of them."""
 
 import asyncio
-import codecs
 import time
 from typing import Any
 
@@ -24,27 +23,14 @@ from ...scheduled import not_due, schedule_text, scheduled_beyond
 from ...spaces import outer_space_warning
 from ...unknown_names import confirm_at_terminal, warning_if_unknown
 from ..completers import effect_names, resource_names
+from .bulk_options import FILE_OPTIONS, cancel_command, file_options, is_given
 
 LOOKUP_TIMEOUT_S = 1.0
 """How long to spend, after --timeout has expired, on looking up the state of a command that got no answer."""
 
 _BULK_ONLY = (
-    "id_field",
-    "id_prefix",
-    "dry_run",
-    "lane_field",
-    "payload_field",
-    "metadata_field",
-    "lane_missing",
-    "window",
-    "resume_file",
-    "stop_on_error",
-    "allow_sums",
-    "allow_missing_fields",
-    "map",
-    "encoding",
-    "results",
-    "replace",
+    *FILE_OPTIONS,
+    *("dry_run", "window", "resume_file", "stop_on_error", "allow_missing_fields", "results", "replace"),
 )
 
 HELP = """Submit a command for EFFECT of RESOURCE. The payload is JSON, "-" for stdin or "@FILE"; default {}.
@@ -55,22 +41,14 @@ always safe: it joins the running command or answers with the stored result (rep
 A command that is scheduled for after --timeout is not waited for. That is a success, unless you have given --wait done.
 
 Files may be UTF-8, UTF-16 or UTF-32, and compressed with gzip. With --bulk the payload argument ("@FILE" or "-") holds
-many commands: JSON lines, a JSON array of objects, or CSV with a header (all values are strings). Lines of one lane are
-executed in the order of the file, also over retries and failovers. Malformed lines are reported and counted as
-refused; the rest continue. The run stops if none of its commands finishes for 30s, or, if --timeout is set, if one line
-takes longer than that. It is safe to repeat.
+many commands: JSON lines, a JSON array of objects, or CSV or an Excel workbook with a header. A spreadsheet is read
+whole first, and nothing is sent if a value or a row could mean two things. Lines of one lane are executed in the order
+of the file, also over retries and failovers. Malformed lines are reported and counted as refused; the rest continue.
+The run stops if none of its commands finishes for 30s, or, if --timeout is set, if one line takes longer than that. It
+is safe to repeat.
 
 Exit codes: 0 done or scheduled; 2 malformed; 3 no endpoint; 4 no leader; 5 outcome unknown; 6 id reused; 8 the command
 failed. A bulk run returns the first that applies: 5, 3 or 4, 6, 8, 2."""
-
-
-def _encoding(_: click.Context, __: click.Parameter, name: str | None) -> str:
-    try:
-        "".encode(name or "utf-8")  # This also refuses codecs that are not for text.
-    except LookupError, UnicodeError:
-        raise click.BadParameter(f"{name!r} is not a known encoding, such as cp1252 or shift_jis") from None
-    codec = codecs.lookup(name or "utf-8").name
-    return "" if codec.startswith(("utf-8", "utf-16", "utf-32")) else codec  # The reader detects these itself.
 
 
 @subcommand(
@@ -100,31 +78,18 @@ def _encoding(_: click.Context, __: click.Parameter, name: str | None) -> str:
     "--wait", type=click.Choice(["accepted", "committed", "done"]), default="done", show_default=True,
     envvar="FENCEPOST_WAIT", help="How long to wait.",
 )  # fmt: skip
-@click.option("--bulk", is_flag=True, help="Many commands from JSON lines, a JSON array or CSV.")
-@click.option("--id-field", metavar="PATH", default="id", show_default=True, help="Bulk: dotted path of the id.")
-@click.option("--id-prefix", metavar="TEXT", default="", help="Bulk: put this before every id, such as refund-.")
-@click.option("--lane-field", metavar="PATH", default="", help="Bulk: dotted path of the lane. Default: no lane.")
-@click.option("--payload-field", metavar="PATH", default="", help="Bulk: the payload. Default: the whole line.")
-@click.option(
-    "--metadata-field", metavar="PATH", multiple=True, help="Bulk: a metadata value, or an object of them. Repeatable."
-)
-@click.option(
-    "--lane-missing", type=click.Choice(["none", "error"]), default="none", show_default=True,
-    help="Bulk: what a line without a lane means. Give none to allow CSV without that column.",
-)  # fmt: skip
+@click.option("--bulk", is_flag=True, help="Many commands from JSON lines, a JSON array, CSV or .xlsx.")
+@file_options
 @click.option(
     "--window", type=click.IntRange(1, 10_000), default=256, show_default=True, help="Bulk: commands in flight."
 )
 @click.option("--resume-file", type=PATH, metavar="FILE", help="Bulk: record and skip finished lines.")
-@click.option("--map", metavar="FIELD=COLUMN", multiple=True, help="Bulk: give a column another name. Repeatable.")
-@click.option("--encoding", metavar="NAME", callback=_encoding, help="Bulk: the encoding, such as cp1252.")
 @click.option("--results", type=PATH, metavar="FILE", help="Bulk: write each row with its id, state, result and error.")
 @click.option(
     "--replace", type=click.Choice(["failed", "cancelled"]), multiple=True,
     help="Bulk: run a row under a new id if its command has ended so, certainly without effect. Repeatable.",
 )  # fmt: skip
 @click.option("--stop-on-error", is_flag=True, help="Bulk: stop at the first line that is refused or fails.")
-@click.option("--allow-sums", is_flag=True, help="Bulk: submit CSV rows that look like a spreadsheet's sum.")
 @click.option("--allow-missing-fields", is_flag=True, help="Bulk: submit CSV whose header lacks a field of the effect.")
 @click.option("--dry-run", is_flag=True, help="Bulk: have the leader check every line, and submit nothing.")
 @click.option("--check-names", is_flag=True, help="With --dry-run: fail if the resource or the effect is unknown.")
@@ -134,7 +99,7 @@ def submit(session: Session, resource: str, effect: str, payload: str, bulk: boo
     for name in ("wait", "lane_missing"):
         options[f"{name}_is_chosen"] = ctx.get_parameter_source(name) is not click.core.ParameterSource.DEFAULT
     excluded = ("operation_id", "lane", "not_before", "deadline") if bulk else _BULK_ONLY
-    given = [name for name in excluded if ctx.get_parameter_source(name) is click.core.ParameterSource.COMMANDLINE]
+    given = [name for name in excluded if is_given(name)]
     if names := ", ".join(sorted(param.opts[0] for param in ctx.command.params if param.name in given)):
         raise UsageProblem(f"{names}: only {'without' if bulk else 'with'} --bulk; nothing was sent")
     if options["check_names"] and not options["dry_run"]:
@@ -150,6 +115,7 @@ def submit(session: Session, resource: str, effect: str, payload: str, bulk: boo
             confirm_at_terminal(session, resource, effect)
         from ...bulk.submit import submit_bulk  # Imported late, so that submitting a single command starts quickly.
 
+        options["cancel_command"] = cancel_command(resource, effect, payload, options)
         return submit_bulk(session, resource, effect, payload, wait, options)
     operation_id = new_operation_id() if options["operation_id"] is None else options["operation_id"]
     times = time_option("--not-before", options["not_before"]) or 0, time_option("--deadline", options["deadline"]) or 0

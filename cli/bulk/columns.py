@@ -1,0 +1,149 @@
+"""Decides how a column writes its numbers or dates, from all of its cells and from what the effect takes it as."""
+
+import re
+import shlex
+from collections.abc import Callable
+from itertools import combinations
+
+from ...base.field_kinds import FieldKind
+from ...base.values import shown
+from .dates import ORDERS, date_readings
+from .layout import Doubt, Reading
+from .numbers import MARKS, Exact, Readings, currency_of, integer_readings, number_readings
+
+_DIGIT = re.compile(r"\d")
+_READINGS: dict[str, Callable[[str], Readings]] = {
+    "number": number_readings,
+    "integer": integer_readings,
+    "date": date_readings,
+}
+
+
+def column_option(name: str, kind: str) -> str:
+    return shlex.join(("--column", f"{name}={kind}"))
+
+
+class Typed:
+    """A column of numbers or of dates. Each cell rules out the formats that it does not fit."""
+
+    def __init__(self, name: str, kind: FieldKind, reading: Reading, *, is_strict: bool) -> None:
+        """Unless ``is_strict``, a word is left to the effect, whose SQL may give it a meaning."""
+        self.name, self.kind, self._readings, self._is_strict = name, kind, _READINGS[kind], is_strict
+        self._option, self.declared, formats = (
+            ("--date-order", reading.date_order, ORDERS)
+            if kind == "date"
+            else ("--decimal-mark", reading.decimal_mark, MARKS)
+        )
+        self._formats = [self.declared] if self.declared else list(formats)
+        self._settled_by = f"{self._option} {self.declared}"
+        self._differences: dict[tuple[str, str], tuple[int, str]] = {}
+        """For each pair of formats, the first cell that they read differently."""
+        self._currency = ""
+        self._misfit: Doubt | None = None
+        self.formatted: tuple[int, str] | None = None
+        """The first cell that may not be sent as it is."""
+        self.lead = 0
+        """By how many the cells that have a reading outnumber the other filled ones."""
+
+    def see(self, line: int, cell: str) -> None:
+        if not (readings := self._readings(cell)):
+            if cell.strip():
+                self.lead -= 1
+                if not self._misfit and (self._is_strict or _DIGIT.search(cell)):
+                    self._refuse(line, cell, f"which cannot be read as a {'date' if self.kind == 'date' else 'number'}")
+            return
+        self.lead += 1
+        formats = self._formats
+        if len(formats) == 1 and readings.get(formats[0]) is cell:
+            return
+        fitting = [each for each in formats if each in readings]
+        if not fitting or any(readings[each] != cell for each in fitting):
+            self._see_formatted(line, cell, readings, fitting)
+        if fitting and fitting != formats:
+            self._formats, self._settled_by = fitting, f"{shown(cell)} in line {line}"
+
+    def _see_formatted(self, line: int, cell: str, readings: Readings, fitting: list[str]) -> None:
+        self.formatted = self.formatted or (line, cell)
+        if not fitting:
+            self._refuse(line, cell, f"which does not have the format of {self._settled_by}")
+        for pair in combinations(fitting, 2):
+            if readings[pair[0]] != readings[pair[1]]:
+                self._differences.setdefault(pair, (line, cell))
+        if self.kind != "date" and (currency := currency_of(cell)):
+            self._currency = self._currency or currency
+            if currency != self._currency:
+                self._refuse(line, cell, f"but an earlier amount is in {self._currency}")
+
+    def _refuse(self, line: int, cell: str, why: str) -> None:
+        self._misfit = self._misfit or self._doubt(
+            line, cell, f"{why}; correct it, or pass {column_option(self.name, 'text')} to send the column as it is"
+        )
+
+    def _doubt(self, line: int, cell: str, why: str) -> Doubt:
+        return Doubt(f"{shown(self.name)} is {shown(cell)}, {why}", line=line)
+
+    def choices(self) -> tuple[int, str, list[tuple[str, str]]] | None:
+        """The first cell that still has several readings, and each of those with the option that chooses it."""
+        found = [cell for pair, cell in self._differences.items() if {*pair} <= {*self._formats}]
+        if not found:
+            return None
+        line, cell = min(found)
+        return line, cell, [(self._readings(cell)[each], f"{self._option} {each}") for each in self._formats]
+
+    def doubt(self) -> Doubt | None:
+        if self._misfit or not (found := self.choices()):
+            return self._misfit
+        return self._doubt(*found[:2], f"which has several readings: {_advice(found[2])}")
+
+    def value(self, cell: str) -> str:
+        """The cell in plain form. Raises :class:`Doubt` if the input has changed since its cells were seen."""
+        if (value := self._readings(cell).get(self._formats[0])) is None and _DIGIT.search(cell):
+            raise self._doubt(0, cell, "which it was not when the run began")
+        return value or cell
+
+
+class Untyped:
+    """A column that the effect may take as anything. If most of its cells are numbers or dates, plain ones are sent as
+    they are, and any other needs the user's word."""
+
+    def __init__(self, name: str, reading: Reading, why: str) -> None:
+        self.name, self._why = name, why
+        self._numbers = Typed(name, "number", reading, is_strict=True)
+        self._dates = Typed(name, "date", reading, is_strict=True)
+
+    def see(self, line: int, cell: str) -> None:
+        if not cell.startswith("+"):  # A telephone number looks like a number in groups.
+            self._numbers.see(line, cell)
+        if not cell.isdigit():
+            self._dates.see(line, cell)
+
+    @property
+    def likely(self) -> Typed | None:
+        """The type in which cells would be sent otherwise than as text."""
+        return next((each for each in (self._numbers, self._dates) if each.formatted and each.lead >= 0), None)
+
+    def doubt(self) -> Doubt | None:
+        if (typed := self.likely) is None or typed.formatted is None:
+            return None
+        if typed.declared:
+            return typed.doubt()
+        line, cell, choices = typed.choices() or (*typed.formatted, [])
+        option = column_option(self.name, typed.kind)
+        choices = [(value, f"{option} {more}") for value, more in choices] or [(typed.value(cell), option)]
+        advice = _advice([*choices, ("this text", column_option(self.name, "text"))])
+        return Doubt(f"{shown(self.name)} is {shown(cell)}, and {self._why}: {advice}", line=line)
+
+    def value(self, cell: str) -> str:
+        return typed.value(cell) if (typed := self.likely) else cell
+
+
+def hidden_digits(line: int, name: str, cell: str) -> Doubt | None:
+    """A sheet may show 33.33 for a third of 100. Its reader has approved the one, and its total is of the other."""
+    if not (isinstance(cell, Exact) and cell.shown):
+        return None
+    advice = f"for {cell}, pass {column_option(name, 'number')}; for {cell.shown}, use ROUND in the sheet"
+    return Doubt(f"{shown(name)} is {cell}, but the sheet shows {cell.shown}: {advice}", line=line)
+
+
+def _advice(choices: list[tuple[str, str]]) -> str:
+    return "; ".join(f"for {value}, pass {option}" for value, option in choices)

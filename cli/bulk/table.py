@@ -1,0 +1,238 @@
+"""Decides what the rows and columns of a spreadsheet mean, and turns its rows into records.
+
+A file is surveyed whole before any record is taken from it. A pipe is surveyed row by row, and ends at its first doubt.
+"""
+
+from collections import Counter
+from collections.abc import Iterator
+from itertools import chain, islice, repeat
+
+from ...base.errors import CommandInvalid
+from ...base.field_kinds import OTHERS, FieldKind
+from ...base.values import shown
+from .columns import Typed, Untyped, column_option, hidden_digits
+from .damage import is_error_value, is_rounded, may_be_damaged
+from .escapes import is_escaped, unescaped
+from .fields import NOT_UTF8, Fields, likeliest
+from .header import Header, tidied
+from .layout import (
+    ID_COLUMN,
+    RESULT_COLUMNS,
+    SKIPPED,
+    STATE_COLUMN,
+    Doubt,
+    EarlierResult,
+    Layout,
+    Reading,
+    Record,
+    Skipped,
+    TextRow,
+)
+from .target import Target
+from .totals import SAMPLE_ROWS, Totals
+
+
+class Table:
+    """The constructor raises :class:`CommandInvalid` if the header does not fit the options."""
+
+    def __init__(self, header: Header, fields: Fields, reading: Reading, target: Target, layout: Layout) -> None:
+        self._header, self._layout, self._line = header, layout, header.line
+        id_column = fields.column(fields.operation_id)
+        named = {*map(fields.column, (fields.lane, fields.payload, *fields.metadata)), *fields.columns.values()}
+        self._names = names = header.names(id_column, named, {*target.required} - fields.columns.keys())
+        self._is_results_file = layout.is_results_file = header.is_of_results
+        self._added = {*map(names.index, RESULT_COLUMNS)} if header.is_of_results else set()
+        self._named_width = max(at for at, name in enumerate(names) if name) + 1
+        self._usual_width = 0
+        self._unnamed = [at for at, name in enumerate(names[: self._named_width]) if not name]
+        left_out = {names[at] for at in self._added} - {id_column, *named}
+        positions = {name: at for at, name in enumerate(names) if name and name not in left_out}
+        self._positions: dict[str, int] = fields.renamed(positions, is_csv=True)
+        """By the name of each field, its column."""
+        self._totals = Totals(
+            names.index(id_column), [at for at in positions.values() if at not in self._added], reading
+        )
+        self._declared = self._declared_kinds(reading)
+        kinds = {name: kind for name in self._positions if (kind := self._kind(name, fields, target))}
+        self._used = {self._positions[name] for name in kinds}
+        self.amounts = {name: kind for name, kind in kinds.items() if name not in (fields.operation_id, fields.lane)}
+        """The fields that may have amounts."""
+        unknown = target.failure and f"the leader has not said what the effect takes it as ({target.failure})"
+        self._columns: list[tuple[int, Typed | Untyped]] = []
+        for name, kind in kinds.items():
+            at = self._positions[name]
+            if kind == "unknown":
+                self._columns.append((at, Untyped(names[at], reading, unknown or "the effect does not give its type")))
+            elif kind != "text":
+                self._columns.append((at, Typed(names[at], kind, reading, is_strict=at in self._declared)))
+        self._faults: dict[int, Doubt] = {}
+        """The first damaged cell of each column."""
+        self._is_surveyed = False
+        self.count = 0
+        """How many rows have been seen that are to be commands."""
+        layout.head = [*header.above, (header.line, self._own(header.cells[: self._named_width]))]
+        if header.is_of_results:
+            layout.head = [(line, list(map(unescaped, cells))) for line, cells in layout.head]
+        layout.id_at = sum(at not in self._added for at in range(names.index(id_column)))
+
+    def _declared_kinds(self, reading: Reading) -> dict[int, FieldKind]:
+        known = {self._names[at]: at for at in self._positions.values()} | self._positions
+        for name in reading.kinds.keys() - known.keys():
+            hint = f"did you mean {similar!r}?" if (similar := likeliest(name, known)) else f"it has {shown([*known])}"
+            raise Doubt(f"the header has no {name!r}, which --column names; {hint}")
+        return {known[name]: kind for name, kind in reading.kinds.items()}
+
+    def _kind(self, name: str, fields: Fields, target: Target) -> FieldKind | None:
+        if name == fields.operation_id:
+            return "text"
+        if declared := self._declared.get(self._positions[name]):
+            return declared
+        others = target.kinds.get(OTHERS)
+        kind = target.kinds.get(name, others) if not fields.payload else others if name == fields.payload else None
+        return kind or ("text" if name in (fields.lane, *fields.metadata) else None)
+
+    def survey(self, rows: Iterator[TextRow]) -> list[Doubt]:
+        """Read all rows of a file. If there is no doubt, :meth:`records` can then be given the same rows."""
+        shaped = self._shaped(rows)
+        try:
+            sample = list(islice(shaped, SAMPLE_ROWS))
+            widths = Counter(width for _, _, width in sample)
+            self._usual_width = max(widths, key=widths.__getitem__, default=0)
+            for _, cells, _ in sample:
+                self._totals.learn(cells)
+            for line, cells, width in chain(sample, shaped):
+                if not self._skipped_as(line, cells, is_new=True):
+                    self._see(line, cells, width)
+        except CommandInvalid as error:
+            return [Doubt(error.message, line=self._line + 1)]
+        self._totals.end()
+        self._is_surveyed = True
+        return self._doubts()
+
+    def records(self, rows: Iterator[TextRow]) -> Iterator[Record]:
+        for line, cells in self._header.above:
+            if (text := _text(cells)) and not text.startswith("sep="):
+                yield line, Skipped("a title", text)
+        is_new, kept = not self._is_surveyed, self._layout.rows
+        columns = self._columns if is_new else [(at, each) for at, each in self._columns if _converts(each)]
+        for line, cells, width in self._shaped(rows, None if kept is None else self._layout.gaps):
+            self._usual_width = self._usual_width or width
+            what = self._skipped_as(line, cells, is_new=is_new)
+            problem = "" if what else self._misshape(cells, width)
+            if kept is not None:
+                kept[line] = self._own(cells[: width if problem else self._named_width])
+            if is_new:
+                if not what:
+                    self._see(line, cells, width)
+                    self._totals.learn(cells)
+                if doubts := self._doubts():
+                    yield line, doubts[0]
+                    return
+            if what or problem:
+                yield line, Skipped(what, _text(cells)) if what else CommandInvalid(problem)
+                continue
+            for at, column in columns:
+                cells[at] = column.value(cells[at])
+            row = {name: cells[at] for name, at in self._positions.items()}
+            if self._is_results_file:
+                row = EarlierResult(row)
+                row.state, row.operation_id = self._state(cells), cells[self._names.index(ID_COLUMN)]
+            yield line, row
+
+    def formatted(self, *, dates: bool) -> list[str]:
+        """The columns that have numbers, or dates, in another form than the plain one."""
+        found = (each if isinstance(each, Typed) else each.likely for _, each in self._columns)
+        return [each.name for each in found if each and each.formatted and (each.kind == "date") == dates]
+
+    def _shaped(
+        self, rows: Iterator[TextRow], gaps: dict[int, int] | None = None
+    ) -> Iterator[tuple[int, list[str], int]]:
+        """The rows that are neither empty nor the header again, padded, and each with its own width."""
+        gap, named, header = 0, self._named_width, self._header.cells[: self._named_width]
+        first_word = header[-1].split()[0]
+        for line, cells in rows:
+            self._line = line
+            if (
+                self._layout.is_workbook
+            ):  # No value can have slipped into another column, so remarks beside are harmless.
+                cells[:] = (cell if name else "" for name, cell in zip(header, chain(cells, repeat("")), strict=False))
+            text = "".join(cells)
+            if not text.strip("\ufeff \t") or (first_word in text and tidied(cells[:named]) == header):
+                gap += 1
+                continue
+            if gap and gaps is not None:
+                gaps[line] = gap
+            gap, width = 0, len(cells)
+            if width < named:
+                cells += [""] * (named - width)
+            yield line, list(map(unescaped, cells)) if self._is_results_file else cells, width
+
+    def _misshape(self, cells: list[str], width: int) -> str:
+        """A row that is wider than the others may have a separator in a value, even if its last cell is empty."""
+        named = self._named_width
+        if width not in (named, max(named, self._usual_width)):
+            return f"the CSV row has {width} fields and the header {named}"
+        if (width > named and "".join(cells[named:]).strip()) or (
+            self._unnamed and any(cells[at].strip() for at in self._unnamed)
+        ):
+            return "the CSV row has a value in a column without a name"
+        return ""
+
+    def _own(self, cells: list[str]) -> list[str]:
+        return [cell for at, cell in enumerate(cells) if at not in self._added] if self._added else cells
+
+    def _state(self, cells: list[str]) -> str:
+        return cells[self._names.index(STATE_COLUMN)].strip()
+
+    def _skipped_as(self, line: int, cells: list[str], *, is_new: bool) -> str:
+        if self._is_results_file and self._state(cells) == SKIPPED:
+            return f"marked in {STATE_COLUMN}"
+        return self._totals.skipped_as(line, cells, is_new=is_new)
+
+    def _see(self, line: int, cells: list[str], width: int) -> None:
+        self.count += 1
+        if self._misshape(cells, width):
+            return
+        for at, column in self._columns:
+            column.see(line, cells[at])
+        text = "".join(cells)
+        if (
+            self._layout.is_workbook
+            or may_be_damaged(text)
+            or "'" in text
+            or not (text.isascii() or text.isprintable())
+        ):
+            for at in self._positions.values():
+                if at not in self._faults and (doubt := self._fault(line, at, cells[at])):
+                    self._faults[at] = doubt
+
+    def _fault(self, line: int, at: int, cell: str) -> Doubt | None:
+        name, declared = self._names[at], self._declared.get(at)
+        as_it_is = f"pass {column_option(name, 'text')}"
+        if not cell.isascii() and cell.encode(errors="ignore").decode() != cell:
+            why = f"which is {NOT_UTF8}"
+        elif is_rounded(cell):
+            why = "which has lost its last digits in a spreadsheet; format the column as text, and enter them again"
+        elif at not in self._used or declared == "text":
+            return None
+        elif is_error_value(cell):
+            why = f"which is a spreadsheet's error; correct the cell, or {as_it_is} to send it"
+        elif is_escaped(cell) and not self._is_results_file:
+            why = f"as in a results file: for {cell[1:]}, remove the apostrophe; for this text, {as_it_is}"
+        else:
+            return None if declared else hidden_digits(line, name, cell)
+        return Doubt(f"{shown(name)} is {shown(cell.encode(errors='replace').decode())}, {why}", line=line)
+
+    def _doubts(self) -> list[Doubt]:
+        if totals := list(self._totals.doubts()):
+            return totals  # The cells of such a row may be the cause of any other doubt.
+        columns = (column.doubt() for at, column in self._columns if at not in self._faults)
+        return sorted((*self._faults.values(), *filter(None, columns)), key=lambda doubt: doubt.line)
+
+
+def _converts(column: Typed | Untyped) -> bool:
+    return bool(column.formatted if isinstance(column, Typed) else column.likely)
+
+
+def _text(cells: list[str]) -> str:
+    return " ".join(" ".join(cells).split())

@@ -1,0 +1,219 @@
+"""Tells a spreadsheet's totals and notes from its commands.
+
+A total shows four signs: a word such as "Total", an id unlike the others, an empty cell where the other rows have
+none, and an amount that equals the sum of rows above or below it. Any one of them also occurs in real rows. So a row is
+only skipped if it has the word and two more signs, or has no id. With fewer it is a doubt, or else a command.
+"""
+
+import re
+import unicodedata
+from collections import Counter, deque
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from ...base.values import shown
+from .layout import Doubt, Reading
+from .numbers import MARKS, number_readings
+
+SAMPLE_ROWS = 500
+"""How many rows at the start of the input show what a usual row is like."""
+TOTAL, NOTE = "a total", "a note"
+
+_WORDS = """
+total totals subtotal subtotals sum sums grandtotal totale totali totaux totales totais totaal subtotaal eindtotaal
+somme somma soma suma summa summe summen gesamt insgesamt gesamtsumme gesamtbetrag gesamtergebnis ergebnis endsumme
+zwischensumme totalt totalsumma ialt yhteensä razem łącznie ogółem celkem součet spolu összesen végösszeg ukupno skupaj
+kokku toplam jumlah tổng итого итог всего сумма разом всього общо σύνολο المجموع الإجمالي סה״כ סה"כ कुल รวม
+合计 总计 小计 总和 合計 總計 総計 小計 합계 총계 소계 총합계 ∑ sub-total sous-total
+"""
+_SUM_WORDS = frozenset(unicodedata.normalize("NFKC", _WORDS).casefold().split())
+_LABEL_WORDS = _SUM_WORDS | {"grand", "sub", "général", "general", "amount"}
+_PUNCTUATION = str.maketrans(dict.fromkeys(":;,.*=()[]", " "))
+_DIGIT = re.compile(r"\d")
+_EDGE_ROWS, _DOUBTS_MAX = 3, 10
+
+
+class _Signs(NamedTuple):
+    label: bool
+    odd_id: bool
+    gap: bool
+    is_named: bool
+    """Whether the id itself marks the row, so that it can be skipped."""
+
+    @property
+    def number(self) -> int:
+        return self.label + self.odd_id + self.gap
+
+    @property
+    def is_left_out(self) -> bool:
+        return self.is_named and self.number > 1
+
+
+@dataclass(slots=True)
+class _Suspect:
+    line: int
+    name: str
+    amounts: Counter[tuple[int, str]]
+    """By column and decimal mark, because the input may not have shown its mark yet."""
+    sums: Counter[tuple[int, str]]
+    """The running sums, including this row unless it is left out."""
+    rows: int
+    adds_up: bool = False
+
+
+@dataclass(slots=True)
+class _Group:
+    """The rows that have the same signs."""
+
+    count: int = 0
+    adding_up: int = 0
+    first: list[_Suspect] = field(default_factory=list)
+    last: deque[_Suspect] = field(default_factory=lambda: deque(maxlen=_EDGE_ROWS))
+    doubtful: dict[int, str] = field(default_factory=dict)
+
+
+class Totals:
+    def __init__(self, id_at: int, named: Sequence[int], reading: Reading) -> None:
+        """``named`` has the positions of the columns, and ``id_at`` that of the id."""
+        self._id_at, self._others, self._reading = id_at, [at for at in named if at != id_at], reading
+        self._sample: Counter[tuple[bool, bool]] = Counter()
+        """How many ids have a digit, and a space."""
+        self._empty: Counter[tuple[bool, bool, int]] = Counter()
+        self._numbers: Counter[int] = Counter()
+        self._has_digit, self._has_space = False, True
+        self._filled: list[int] = []
+        self._amounts: list[int] = []
+        self._sums: Counter[tuple[int, str]] = Counter()
+        self._rows = 0
+        self._groups: dict[_Signs, _Group] = {}
+
+    def learn(self, cells: Sequence[str]) -> None:
+        """Take a row as a sample, if more are needed."""
+        if self._sample.total() >= SAMPLE_ROWS:
+            return
+        name = cells[self._id_at].strip()
+        if not name or _has_label(name) or (len(self._others) > 1 and not any(cells[at] for at in self._others)):
+            return
+        form = bool(_DIGIT.search(name)), " " in name
+        self._sample[form] += 1
+        for at in self._others:
+            if not cells[at].strip():
+                self._empty[*form, at] += 1
+            else:
+                self._numbers[at] += 1 if number_readings(cells[at]) else -1
+        usual, count = max(self._sample.items(), key=lambda each: (each[1], each[0][0], not each[0][1]))
+        self._has_digit, self._has_space = usual
+        self._filled = [at for at in self._others if self._empty[*usual, at] <= (count > 3)]
+        self._amounts = [at for at in self._others if self._numbers[at] > 0]
+
+    def skipped_as(self, line: int, cells: Sequence[str], *, is_new: bool) -> str:
+        """What the row is, if it is no command. With ``is_new``, it also counts towards :meth:`doubts`."""
+        if line in self._reading.skip_lines:
+            return "named by --skip-line"
+        name, signs = cells[self._id_at].strip(), None
+        is_odd = (self._has_digit and not _DIGIT.search(name)) or (" " in name and not self._has_space)
+        is_usual = name and not is_odd and all(cells) and not _has_label(" ".join(cells) if is_new else name)
+        if not is_usual and line not in self._reading.keep_lines:
+            gaps = [at for at in self._filled if not cells[at].strip()]
+            if what := self._without_command(cells, name, is_odd, gaps):
+                return what
+            if name and not self._reading.allow_sums:
+                is_label = _has_label(name)
+                label = is_label or self._has_label_cell(cells)
+                is_odd |= is_label and not self._sample  # Nothing comes before it in a pipe, to compare it with.
+                signs = _Signs(label, is_odd, bool(gaps), is_label or (label and is_odd))
+        is_left_out = signs is not None and signs.is_left_out
+        if is_new:
+            if signs is not None and 0 < signs.number < 3:
+                self._suspect(line, cells, signs)
+            elif not is_left_out:
+                self._add(cells, self._sums)
+                self._rows += 1
+        return TOTAL if is_left_out else ""
+
+    def _without_command(self, cells: Sequence[str], name: str, is_odd: bool, gaps: list[int]) -> str:
+        """What a row is that has too little to be a command."""
+        has_amount = any(_DIGIT.search(cells[at]) for at in self._amounts)
+        if not name and has_amount:
+            is_bare = len(gaps) > 0 and {*self._filled} - {*self._amounts} <= {*gaps}
+            return TOTAL if is_bare or self._has_label_cell(cells) or not any(self._texts(cells)) else ""
+        is_alone = self._others and sum(bool(cells[at].strip()) for at in self._others) + bool(name) == 1
+        if name and not is_odd:
+            return NOTE if is_alone and len(gaps) > 1 and " " in name and not _DIGIT.search(name) else ""
+        if name and self._reading.allow_sums:
+            return ""
+        return NOTE if (is_alone and (gaps or not name)) or (gaps and self._amounts and not has_amount) else ""
+
+    def _texts(self, cells: Sequence[str]) -> Iterator[str]:
+        return (cells[at].strip() for at in self._others if at not in self._amounts)
+
+    def _has_label_cell(self, cells: Sequence[str]) -> bool:
+        """A payee's name or a remark may contain the word too, so the cell must have no other."""
+        return any(_has_label(cell) and _LABEL_WORDS.issuperset(_words(cell)) for cell in self._texts(cells))
+
+    def _add(self, cells: Sequence[str], sums: Counter[tuple[int, str]]) -> None:
+        for at in self._amounts:
+            readings = number_readings(cells[at])
+            for mark in MARKS:
+                if value := readings.get(mark):
+                    sums[at, mark] += float(value)  # type: ignore[assignment]  # A Counter can hold any numbers.
+
+    def _suspect(self, line: int, cells: Sequence[str], signs: _Signs) -> None:
+        group = self._groups.setdefault(signs, _Group())
+        self._add(cells, amounts := Counter[tuple[int, str]]())
+        row = _Suspect(line, cells[self._id_at].strip(), amounts, self._sums, self._rows)
+        group.count += 1
+        if signs.is_left_out:
+            group.doubtful[line] = row.name
+        self._compare(signs, row)
+        if group.last:  # The rows between two suspects may belong to either.
+            self._compare(signs, row, since=group.last[-1])
+            self._compare(signs, group.last[-1], since=group.last[-1])
+        if not signs.is_left_out:
+            self._sums.update(amounts)
+            self._rows += 1
+        row.sums, row.rows = self._sums.copy(), self._rows
+        group.last.append(row)
+        if len(group.first) < _EDGE_ROWS:
+            group.first.append(row)
+
+    def _compare(self, signs: _Signs, row: _Suspect, since: _Suspect | None = None, *, includes: bool = False) -> None:
+        """Note whether ``row`` has the sum of the rows so far, or of those after ``since``. Sums may be rounded."""
+        rows = self._rows - (since.rows if since else 0) - includes
+        if row.adds_up or rows < (1 if signs.number > 1 else 2):
+            return
+        sums = ((amount, self._sums[key] - (since.sums[key] if since else 0)) for key, amount in row.amounts.items())
+        if any(amount and abs(total - amount * (1 + includes)) < 0.011 for amount, total in sums):
+            row.adds_up, group = True, self._groups[signs]
+            group.adding_up += 1
+            if signs.is_left_out:
+                del group.doubtful[row.line]
+            elif len(group.doubtful) < _DOUBTS_MAX:
+                group.doubtful[row.line] = row.name
+
+    def end(self) -> None:
+        """Call this when all rows have been seen."""
+        for signs, group in self._groups.items():
+            self._compare(signs, group.last[-1], since=group.last[-1])
+            for row in (*group.first, *group.last):
+                self._compare(signs, row, includes=not signs.is_left_out)
+
+    def doubts(self) -> Iterator[Doubt]:
+        for signs, group in self._groups.items():
+            if not signs.is_left_out and signs.odd_id and signs.gap and group.count < _EDGE_ROWS:
+                rows = {row.line: row.name for row in group.first}
+            else:  # Among many rows of one kind, some equal a sum by chance.
+                rows = group.doubtful if signs.is_left_out or 2 * group.adding_up >= group.count else {}
+            for line, name in list(rows.items())[:_DOUBTS_MAX]:
+                advice = f"for a total, pass --skip-line {line}; for a command, pass --keep-line {line}"
+                yield Doubt(f"the row {shown(name)} may be a total: {advice}", line=line)
+
+
+def _words(text: str) -> list[str]:
+    text = text if text.isascii() else unicodedata.normalize("NFKC", text)
+    return text.casefold().translate(_PUNCTUATION).split()
+
+
+def _has_label(text: str) -> bool:
+    return not _SUM_WORDS.isdisjoint(_words(text))

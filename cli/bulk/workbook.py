@@ -1,0 +1,109 @@
+"""Reads one sheet of an Excel workbook as rows of text."""
+
+import pickle
+import re
+import shlex
+import tempfile
+import warnings
+import zipfile
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from datetime import date, datetime, time
+from decimal import ROUND_HALF_UP, Decimal
+from functools import lru_cache
+from itertools import batched
+from typing import IO, Any
+
+from ...base.errors import CommandInvalid
+from .layout import TextRow
+from .numbers import Exact
+
+UNPACKED_BYTES_MAX = 256 << 20
+DIGITS_MAX = 15
+"""A spreadsheet keeps so many digits of a number. Any further ones are noise, or zeros in place of what was typed."""
+
+_LITERALS = re.compile(r'"[^"]*"|\[[^]]*]|[\\_*].')
+
+
+def read_workbook(stream: IO[bytes], sheet: str, stack: ExitStack) -> Callable[[], Iterator[TextRow]]:
+    """Returns a function that iterates over the rows. Parsing is slow, so they wait in a temporary file."""
+    try:
+        from openpyxl import load_workbook
+    except ImportError:
+        raise CommandInvalid(
+            "reading a workbook needs openpyxl; nothing was sent", next_step="pip install 'fencepost[xlsx]'"
+        ) from None
+    try:
+        if (size := sum(each.file_size for each in zipfile.ZipFile(stream).infolist())) > UNPACKED_BYTES_MAX:
+            limit = f"the workbook has {size >> 20} MiB when unpacked, and the limit is {UNPACKED_BYTES_MAX >> 20} MiB"
+            raise CommandInvalid(f"{limit}; nothing was sent", next_step="split it, or save it as CSV")
+        copy = stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115 - the stack closes it
+        with warnings.catch_warnings(action="ignore"):  # They are about features that would be lost in saving.
+            chosen = _chosen(load_workbook(stream, read_only=True, data_only=True, keep_links=False).worksheets, sheet)
+            chosen.reset_dimensions()  # Some programs state too few rows, and the others would be dropped.
+            texts = (list(map(_text, row)) for row in chosen.iter_rows())
+            for rows in batched(enumerate(texts, 1), 100, strict=False):
+                pickle.dump(rows, copy)
+    except CommandInvalid:
+        raise
+    except Exception as error:  # The library passes on whatever its parsers raise.
+        raise CommandInvalid(
+            f"the input cannot be read as an Excel workbook: {error}; nothing was sent",
+            next_step="unpack it, or save it as .xlsx or CSV",
+        ) from error
+
+    def read() -> Iterator[TextRow]:
+        copy.seek(0)
+        while copy.peek(1):
+            yield from pickle.load(copy)
+
+    return read
+
+
+def _chosen(sheets: list[Any], name: str) -> Any:
+    if name:
+        found = [each for each in sheets if each.title.casefold() == name.casefold()]
+    else:  # Some programs add empty sheets to every new workbook.
+        found = [each for each in sheets if any(map(any, each.iter_rows(values_only=True)))] or sheets[:1]
+    if len(found) != 1:
+        problem = f"the workbook has no sheet {name!r}" if name else "the workbook has several sheets"
+        options = (shlex.join(("--sheet", each.title)) for each in found or sheets)
+        raise CommandInvalid(f"{problem}; nothing was sent", next_step=f"pass {' or '.join(options)}")
+    return found[0]
+
+
+def _text(cell: Any) -> str:
+    value = cell.value
+    if value is None or type(value) is str:
+        return value or ""
+    if type(value) in (int, float):
+        return _number(value, cell.number_format)
+    if isinstance(value, datetime) and value.time() == time() and "h" not in cell.number_format.lower():
+        value = value.date()
+    return value.isoformat() if isinstance(value, date | time) else str(value).upper()
+
+
+def _number(value: float, pattern: str) -> str:
+    if not abs(value) < 10**DIGITS_MAX:
+        return f"{value:.5E}"  # A CSV file would have this, and it is refused in the same way.
+    number = Decimal(f"{value:.{DIGITS_MAX}g}")
+    width, places_min, places_max = _digits_shown(pattern)
+    whole, _, fraction = f"{number.copy_abs():f}".partition(".")
+    text = Exact(f"{'-' * (number < 0)}{whole.zfill(width)}.{fraction.ljust(places_min, '0')}".rstrip("."))
+    if places_max is not None and len(fraction) > places_max:
+        shown = number.quantize(Decimal(1).scaleb(-places_max), ROUND_HALF_UP)
+        if abs(shown - number) < Decimal("1e-9"):  # A difference of amounts keeps some noise, such as 1000.1 - 1000.
+            return _number(float(shown), pattern)
+        text.shown = f"{shown:f}"
+    return text
+
+
+@lru_cache(maxsize=256)
+def _digits_shown(pattern: str) -> tuple[int, int, int | None]:
+    """The fewest digits before the point that a number format shows, and the fewest and most after it."""
+    pattern = _LITERALS.sub("", pattern).partition(";")[0]
+    if not re.search("[0#]", pattern) or re.search("[Ee/]", pattern):
+        return 0, 0, None
+    whole, _, fraction = pattern.partition(".")
+    hundredths = 2 * ("%" in pattern)
+    return whole.count("0"), fraction.count("0") + hundredths, len(re.findall("[0#?]", fraction)) + hundredths
