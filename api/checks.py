@@ -10,8 +10,8 @@ from ..raft.reports import Consistency
 from .method import Query, QueryReply, View, method
 from .resources import Candidate
 
-CHECKED_MAX = 64
-"""The most commands in one request. The limit is low, because each look-up may have to read the archive."""
+CHECKED_MIN = 64
+"""So many commands of a request are always answered. Further ones are only while the node need not read its disk."""
 
 Replaceable = Literal["failed", "cancelled"]
 
@@ -37,11 +37,13 @@ class Forecasts(QueryReply):
     forecasts: list[Forecast]
     may_submit: bool
     """Whether the caller has the right to submit these commands."""
+    takes: int = CHECKED_MIN
+    """How many commands the next request should have at most."""
 
 
 @method("command.check", READ, Consistency.LINEARIZABLE)
 class CheckCommands(Query[Forecasts]):
-    """Say what submitting each of at most 64 commands would do, without doing it.
+    """Say what submitting each of up to 1,000 commands would do, without doing it. The reply may end after 64.
 
     `replace` lists the kinds of command that may be replaced, which needs feature level 8. A caller that may submit to
     the resource needs no other right.

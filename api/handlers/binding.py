@@ -62,4 +62,4 @@ class BindingCalls:
 def _first_attempt(effect: str, candidate: Candidate) -> Attempt:
     """The attempt that the resource would get for this candidate. Its log position is a dummy value."""
     fields = Attempt(candidate.id, 1, 1, effect, candidate.lane, candidate.payload, _DIGEST, number=1)
-    return AttemptWithMetadata.of(fields, candidate.metadata)
+    return AttemptWithMetadata.of(fields, candidate.metadata) if candidate.metadata else fields

@@ -12,7 +12,7 @@ from ...outbox.capabilities import capabilities
 from ...outbox.resource import Resource
 from ...outbox.service.answers import not_replaced_error
 from ...outbox.service.submissions import ClientService
-from ...outbox.state.codec import Command, Replace, decode_submission, encode, with_metadata
+from ...outbox.state.codec import Command, Replace, check_sizes, decode_submission, encode, with_metadata
 from ...outbox.state.command_state import CommandState
 from ...outbox.state.confirmations import awaits_confirmation
 from ...outbox.state.machine import OutboxMachine
@@ -29,8 +29,9 @@ from ...outbox.state.replacement import (
 )
 from ...outbox.state.uncertainty import IncarnationStart, incarnation_start, predates_guarantee
 from ...raft.node.loop import RaftLoop
-from ..checks import CHECKED_MAX, CheckCommands, Forecast, Forecasts, Replaceable
+from ..checks import CHECKED_MIN, CheckCommands, Forecast, Forecasts, Replaceable
 from ..method import serves
+from ..resources import CANDIDATES_MAX
 
 _Kinds = tuple[Replaceable, ...]
 _WITHOUT_EFFECT = (CommandState.FAILED, CommandState.DEAD, CommandState.CANCELLED)
@@ -46,17 +47,23 @@ class CheckCalls:
 
     @serves(CheckCommands)
     def check(self, request: CheckCommands) -> Forecasts:
-        if len(request.candidates) > CHECKED_MAX:
-            raise CommandInvalid(f"{len(request.candidates)} commands; the limit is {CHECKED_MAX}")
-        forecasts = []
+        if len(request.candidates) > CANDIDATES_MAX:
+            raise CommandInvalid(f"{len(request.candidates)} commands; the limit is {CANDIDATES_MAX}")
+        forecasts: list[Forecast] = []
+        reads_disk = self.machine.forgotten_ids.count > 0
         for each in request.candidates:
             command = Command(each.id, request.resource, request.effect, each.lane, each.payload)
             try:
-                command = decode_submission(encode(with_metadata(command, each.metadata)))
+                check_sizes(command)
+                if each.metadata:
+                    command = decode_submission(encode(with_metadata(command, each.metadata)))
                 forecasts.append(self._forecast(command, request.replace))
             except (CommandInvalid, OperationIdReused, TooLarge) as error:
                 forecasts.append(Forecast(each.id, error.code, error=error.message))
-        return Forecasts(forecasts, request.may_submit)
+            reads_disk = reads_disk or self.machine.archive.may_hold(each.id)
+            if reads_disk and len(forecasts) >= CHECKED_MIN:
+                break
+        return Forecasts(forecasts, request.may_submit, min(max(2 * len(forecasts), CHECKED_MIN), CANDIDATES_MAX))
 
     def _forecast(self, command: Command, kinds: _Kinds) -> Forecast:
         if kinds and (generations := generations_of(self.machine, command.operation_id)):
@@ -72,7 +79,9 @@ class CheckCalls:
                 f"check the target, and if no replacement such as {replacement_id(name)!r} has taken effect, "
                 "submit the row without --replace"
             )
-        self._check_size(encode(with_metadata(command, without_trace(command.metadata))))
+        self._check_size(
+            encode(with_metadata(command, without_trace(command.metadata)) if command.metadata else command)
+        )
         return Forecast(command.operation_id)
 
     def _replacing(self, command: Command, generations: list[CommandRecord], kinds: _Kinds) -> Forecast:

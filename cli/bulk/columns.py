@@ -2,16 +2,19 @@
 
 import re
 import shlex
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from itertools import combinations
 
 from ...base.field_kinds import FieldKind
 from ...base.values import shown
-from .dates import ORDERS, date_readings
+from .dates import ORDERS, date_readings, may_be_date
 from .layout import Doubt, Reading
 from .numbers import MARKS, Exact, Readings, currency_of, integer_readings, number_readings
 
 _DIGIT = re.compile(r"\d")
+_ONES = bytes.maketrans(b"23456789", b"1" * 8)
+_LONG_RUN = re.compile(rb"[01]{9,}")
+_PATTERNS_MAX = 10_000
 _READINGS: dict[str, Callable[[str], Readings]] = {
     "number": number_readings,
     "integer": integer_readings,
@@ -42,25 +45,38 @@ class Typed:
         self._misfit: Doubt | None = None
         self.formatted: tuple[int, str] | None = None
         """The first cell that may not be sent as it is."""
+        self._leads: dict[str, int] = {}
         self.lead = 0
         """By how many the cells that have a reading outnumber the other filled ones."""
 
-    def see(self, line: int, cell: str) -> None:
+    def see(self, lines: Sequence[int], cells: Sequence[str]) -> None:
+        """Cells of one pattern fit the same formats, so only the first of them is read."""
+        patterns = _patterns(cells)
+        if self.kind == "date":
+            patterns = [cell if may_be_date(each) else each for cell, each in zip(cells, patterns, strict=True)]
+        if len(self._leads) > _PATTERNS_MAX:
+            self._leads.clear()
+        if not self._leads.keys() >= {*patterns}:
+            for line, cell, pattern in zip(lines, cells, patterns, strict=True):
+                if pattern not in self._leads:
+                    self._leads[pattern] = self._see(line, cell)
+        self.lead += sum(map(self._leads.__getitem__, patterns))
+
+    def _see(self, line: int, cell: str) -> int:
+        """Returns what the cell adds to ``lead``."""
+        if not cell.strip():
+            return 0
         if not (readings := self._readings(cell)):
-            if cell.strip():
-                self.lead -= 1
-                if not self._misfit and (self._is_strict or _DIGIT.search(cell)):
-                    self._refuse(line, cell, f"which cannot be read as a {'date' if self.kind == 'date' else 'number'}")
-            return
-        self.lead += 1
+            if not self._misfit and (self._is_strict or _DIGIT.search(cell)):
+                self._refuse(line, cell, f"which cannot be read as a {'date' if self.kind == 'date' else 'number'}")
+            return -1
         formats = self._formats
-        if len(formats) == 1 and readings.get(formats[0]) is cell:
-            return
         fitting = [each for each in formats if each in readings]
         if not fitting or any(readings[each] != cell for each in fitting):
             self._see_formatted(line, cell, readings, fitting)
         if fitting and fitting != formats:
             self._formats, self._settled_by = fitting, f"{shown(cell)} in line {line}"
+        return 1
 
     def _see_formatted(self, line: int, cell: str, readings: Readings, fitting: list[str]) -> None:
         self.formatted = self.formatted or (line, cell)
@@ -111,11 +127,10 @@ class Untyped:
         self._numbers = Typed(name, "number", reading, is_strict=True)
         self._dates = Typed(name, "date", reading, is_strict=True)
 
-    def see(self, line: int, cell: str) -> None:
-        if not cell.startswith("+"):  # A telephone number looks like a number in groups.
-            self._numbers.see(line, cell)
-        if not cell.isdigit():
-            self._dates.see(line, cell)
+    def see(self, lines: Sequence[int], cells: Sequence[str]) -> None:
+        # A telephone number looks like a number in groups, and an account's number may look like a date.
+        self._numbers.see(lines, ["" if cell.startswith("+") and " " in cell else cell for cell in cells])
+        self._dates.see(lines, ["" if cell.isdigit() else cell for cell in cells])
 
     @property
     def likely(self) -> Typed | None:
@@ -143,6 +158,17 @@ def hidden_digits(line: int, name: str, cell: str) -> Doubt | None:
         return None
     advice = f"for {cell}, pass {column_option(name, 'number')}; for {cell.shown}, use ROUND in the sheet"
     return Doubt(f"{shown(name)} is {cell}, but the sheet shows {cell.shown}: {advice}", line=line)
+
+
+def _patterns(cells: Sequence[str]) -> list[str]:
+    """The cells with 1 for every digit but 0. No format tells those apart, nor the lengths of long runs."""
+    text = "\0".join(cells).encode(errors="replace").translate(_ONES)
+    patterns = _LONG_RUN.sub(b"1" * 9, text).decode().split("\0")
+    if len(patterns) != len(cells):
+        return list(cells)
+    if Exact in {*map(type, cells)}:  # Text with the same characters may have other readings.
+        return [each + "\0" * (type(cell) is Exact) for cell, each in zip(cells, patterns, strict=True)]
+    return patterns
 
 
 def _advice(choices: list[tuple[str, str]]) -> str:

@@ -42,6 +42,13 @@ def date_readings(cell: str) -> Readings:
     return dict.fromkeys(ORDERS, next(iter(readings.values()))) if readings else {}
 
 
+@lru_cache(maxsize=4096)
+def may_be_date(pattern: str) -> bool:
+    """Whether a cell has the outline of a date. Its digits make no difference to that."""
+    text = " ".join(pattern[:80].lower().split())
+    return bool(_ISO.fullmatch(pattern) or _DATE.fullmatch(text) or (len(text) == 8 and text.isdigit()))
+
+
 def _day(d: str, m: str, y: str) -> str:
     year = int(y) + (2000 if len(y) == 2 else 0)
     if len(y) not in (2, 4) or len(d) > 2 or (len(y) == 2 and year > date.today().year + YEARS_AHEAD):

@@ -4,7 +4,6 @@ from collections.abc import Sequence
 from contextlib import ExitStack
 from typing import NamedTuple
 
-from ...outbox.state.codec import digest
 from .rows import Refusal, Row
 from .scratch import scratch_database
 
@@ -13,7 +12,8 @@ class First(NamedTuple):
     """The first line with an id."""
 
     own_id: str
-    digest: bytes
+    digest: int
+    """The hash of its command, which has 64 bits and a secret key."""
     line: int
     runs_as: str
     replaces: str
@@ -33,7 +33,7 @@ class Earlier:
         query = f"SELECT * FROM lines WHERE own_id IN ({','.join('?' * len(rows))})"
         return {each[0]: First(*each) for each in self._database.execute(query, [r.command.operation_id for r in rows])}
 
-    def note(self, lines: Sequence[tuple[str, bytes, int, str, str]]) -> bool:
+    def note(self, lines: Sequence[tuple[str, int, int, str, str]]) -> bool:
         """Store the fields of each :class:`First`. Returns whether all ids were new."""
         return self._database.executemany("INSERT OR IGNORE INTO lines VALUES (?, ?, ?, ?, ?)", lines).rowcount == len(
             lines
@@ -42,11 +42,9 @@ class Earlier:
     def mark_repeats(self, rows: Sequence[Row | Refusal]) -> None:
         """For a run that asks for no forecasts."""
         valid = [row for row in rows if isinstance(row, Row)]
-        if valid and not self.note(
-            [(row.command.operation_id, digest(row.command), row.line, "", "") for row in valid]
-        ):
+        if valid and not self.note([(row.command.operation_id, hash(row.command), row.line, "", "") for row in valid]):
             firsts = self.firsts(valid)
             for row in valid:
                 first = firsts[row.command.operation_id]
-                if first.line != row.line and first.digest == digest(row.command):
+                if first.line != row.line and first.digest == hash(row.command):
                     row.repeats = first.line

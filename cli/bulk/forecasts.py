@@ -3,15 +3,16 @@
 A dry run reports the answers. A real run needs them for ``--replace``, and if its input is a results file.
 """
 
-from collections.abc import Callable, Sequence
-from itertools import batched
+import asyncio
+from collections import deque
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
 
-from ...api.checks import CHECKED_MAX, CheckCommands, Forecast, Replaceable
+from ...api.checks import CHECKED_MIN, CheckCommands, Forecast, Replaceable
 from ...api.resources import BindPayloads, Candidate
 from ...base.errors import CommandInvalid, FencepostError, OperationIdReused, all_errors
 from ...base.values import rounded
 from ...client.api import Client
-from ...outbox.state.codec import Command, digest
+from ...outbox.state.codec import Command
 from ...outbox.state.command_state import CommandState
 from .earlier import Earlier, First
 from .layout import STATE_COLUMN, EarlierResult
@@ -20,6 +21,11 @@ from .rows import Refusal, Row
 from .summary import UNSURE_STATES
 from .target import Target
 
+Rows = list[Row | Refusal]
+_Answer = tuple[Forecast, str]
+"""A command's forecast, and why its payload does not fit the effect."""
+
+_AHEAD = 4
 _BYTES_MAX = 2 << 20
 _SUBMITTED = {*CommandState, "accepted", "replaced"}
 
@@ -31,23 +37,42 @@ class Forecaster:
         self, client: Client, kinds: tuple[Replaceable, ...], warn: Callable[[int, str, str], None], earlier: Earlier
     ) -> None:
         self._client, self._kinds, self._warn, self._earlier = client, kinds, warn, earlier
+        self._takes = CHECKED_MIN
         self.may_submit = True
         self.knows_ids = True
 
-    async def foresee(self, rows: list[Row | Refusal]) -> list[Row | Refusal]:
-        return [row for part in _parts(rows) for row in await self._foreseen(part)]
+    async def foresee(self, batch: Rows) -> Rows:
+        return [row for rows in _parts(batch) for row in await self._foreseen(rows, self._answers(_commands(rows)))]
 
-    async def _foreseen(self, rows: list[Row | Refusal]) -> list[Row | Refusal]:
-        valid = [row for row in rows if isinstance(row, Row)]
+    async def foresee_ahead(self, batches: AsyncIterator[Rows]) -> AsyncGenerator[Rows]:
+        """The leader checks each batch while the next ones are read. That would hold back the rows of a pipe."""
+        asked: deque[tuple[Rows, asyncio.Task[list[_Answer]]]] = deque()
         try:
-            forecasts = iter(await self._ask([row.command for row in valid]))
+            async for batch in batches:
+                for rows in _parts(batch):
+                    asked.append((rows, asyncio.create_task(self._answers(_commands(rows)))))
+                    if len(asked) > _AHEAD:
+                        yield await self._foreseen(*asked.popleft())
+            while asked:
+                yield await self._foreseen(*asked.popleft())
+        finally:
+            for _, task in asked:
+                task.cancel()
+            await asyncio.gather(*(task for _, task in asked), return_exceptions=True)
+
+    async def _foreseen(self, rows: Rows, asked: Awaitable[list[_Answer]]) -> Rows:
+        try:
+            answers = iter(await asked)
         except FencepostError as error:
             return [row if isinstance(row, Refusal) else _refusal(row, error) for row in rows]
-        firsts = self._earlier.firsts(valid)
+        firsts = self._earlier.firsts([row for row in rows if isinstance(row, Row)])
         noted = len(firsts)
-        rows = [row if isinstance(row, Refusal) else self._with(row, next(forecasts), firsts) for row in rows]
+        rows = [row if isinstance(row, Refusal) else self._with(row, *next(answers), firsts) for row in rows]
         self._earlier.note([*firsts.values()][noted:])
         return rows
+
+    async def _answers(self, commands: list[Command]) -> list[_Answer]:
+        return [(each, "") for each in await self._ask(commands)]
 
     async def _ask(self, commands: list[Command]) -> list[Forecast]:
         found = await self._ask_exactly(commands)
@@ -63,16 +88,15 @@ class Forecaster:
 
     async def _ask_exactly(self, commands: list[Command]) -> list[Forecast]:
         found: list[Forecast] = []
-        for part in batched(commands, CHECKED_MAX, strict=False):
-            reply = await self._client.ask(
-                CheckCommands(part[0].resource, part[0].effect, _candidates(part), self._kinds)
-            )
+        while part := commands[len(found) : len(found) + self._takes]:
+            request = CheckCommands(part[0].resource, part[0].effect, _candidates(part), self._kinds)
+            reply = await self._client.ask(request)
             found += reply.forecasts
-            self.may_submit = reply.may_submit
+            self.may_submit, self._takes = reply.may_submit, reply.takes
         return found
 
-    def _with(self, row: Row, forecast: Forecast, firsts: dict[str, First]) -> Row | Refusal:
-        own_id, own_digest = row.command.operation_id, digest(row.command)
+    def _with(self, row: Row, forecast: Forecast, misfit: str, firsts: dict[str, First]) -> Row | Refusal:
+        own_id, own_digest = row.command.operation_id, hash(row.command)
         if first := firsts.get(own_id):
             if first.digest != own_digest:
                 return _refusal(row, OperationIdReused("an earlier line has the same id and another command"))
@@ -90,10 +114,14 @@ class Forecaster:
             firsts[own_id] = First(own_id, own_digest, row.line, forecast.id, forecast.replaces)
         if forecast.why_kept:
             self._warn(row.line, forecast.id, f"it cannot be replaced, because {forecast.why_kept}")
-        command = row.command if forecast.id == own_id else row.command._replace(operation_id=forecast.id)
+        if misfit and not forecast.state:
+            return _refusal(row, CommandInvalid(misfit))
+        row.own_id, row.forecast, row.repeats = own_id, forecast, first.line if first else 0
+        if forecast.id != own_id:
+            row.command = row.command._replace(operation_id=forecast.id)
         if forecast.replaces:
-            command = Replacement.of(command, forecast.replaces, also_if_stopped="cancelled" in self._kinds)
-        return Row(row.line, command, row.cells, own_id, forecast, first.line if first else 0)
+            row.command = Replacement.of(row.command, forecast.replaces, also_if_stopped="cancelled" in self._kinds)
+        return row
 
 
 class Rehearsal(Forecaster):
@@ -121,19 +149,15 @@ class Rehearsal(Forecaster):
         self.unchecked: dict[str, None] = {}
         """What could not be checked, and why."""
 
-    async def _foreseen(self, rows: list[Row | Refusal]) -> list[Row | Refusal]:
-        rows = await super()._foreseen(rows)
-        new = [row for row in rows if isinstance(row, Row) and row.forecast and not row.forecast.state]
-        misfits = await self._misfits([row.command for row in new]) if new else []
-        # The local check for missing fields comes first, because its message can suggest a ``--map`` option.
-        unknown = self._target.unknown_name if self._needs_leader else ""
-        found = {
-            row.line: self._target.misfit(row.command) or unknown or why for row, why in zip(new, misfits, strict=True)
-        }
-        return [
-            _refusal(row, CommandInvalid(why)) if isinstance(row, Row) and (why := found.get(row.line)) else row
-            for row in rows
+    async def _answers(self, commands: list[Command]) -> list[_Answer]:
+        forecasts = await self._ask(commands)
+        new = [
+            command if forecast.id == command.operation_id else command._replace(operation_id=forecast.id)
+            for command, forecast in zip(commands, forecasts, strict=True)
+            if not (forecast.state or forecast.code)
         ]
+        found = iter(await self._misfits(new) if new else ())
+        return [(each, "" if each.state or each.code else next(found)) for each in forecasts]
 
     async def _ask(self, commands: list[Command]) -> list[Forecast]:
         if commands and not self._no_ids:
@@ -161,7 +185,12 @@ class Rehearsal(Forecaster):
                 why = self._no_values = error.message
         if why:
             self.unchecked[f"whether all values fit the effect: {why}"] = None
-        return misfits
+        # A missing field is named here rather than by the leader, because this message can suggest a ``--map`` option.
+        unknown = self._target.unknown_name if self._needs_leader else ""
+        return [
+            (self._target.misfit(command) if misfit or why else "") or unknown or misfit
+            for command, misfit in zip(commands, misfits, strict=True)
+        ]
 
 
 def _has_lost_its_id(row: Row) -> bool:
@@ -176,9 +205,9 @@ def _has_lost_its_id(row: Row) -> bool:
     return earlier.state in _SUBMITTED or (earlier.state in UNSURE_STATES and is_changed)
 
 
-def _parts(rows: list[Row | Refusal]) -> list[list[Row | Refusal]]:
+def _parts(rows: Rows) -> list[Rows]:
     """Split the rows so that each part's payloads fit into one request."""
-    parts: list[list[Row | Refusal]] = [[]]
+    parts: list[Rows] = [[]]
     size = 0
     for row in rows:
         own = len(row.command.payload) if isinstance(row, Row) else 0
@@ -189,8 +218,15 @@ def _parts(rows: list[Row | Refusal]) -> list[list[Row | Refusal]]:
     return parts
 
 
+def _commands(rows: Rows) -> list[Command]:
+    return [row.command for row in rows if isinstance(row, Row)]
+
+
 def _candidates(commands: Sequence[Command]) -> list[Candidate]:
-    return [Candidate(each.operation_id, each.lane, each.payload, dict(each.metadata)) for each in commands]
+    return [
+        Candidate(each.operation_id, each.lane, each.payload, dict(each.metadata) if each.metadata else {})
+        for each in commands
+    ]
 
 
 def _refusal(row: Row, error: FencepostError) -> Refusal:

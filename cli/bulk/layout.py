@@ -1,7 +1,7 @@
 """How the input is written and how it is to be read, and the records that reading it gives."""
 
 import codecs
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -61,8 +61,8 @@ class Reading:
     decimal_mark: str = ""
     date_order: str = ""
     kinds: Mapping[str, FieldKind] = field(default_factory=dict)
-    skip_lines: Collection[int] = frozenset()
-    keep_lines: Collection[int] = frozenset()
+    skip_lines: frozenset[int] = frozenset()
+    keep_lines: frozenset[int] = frozenset()
     allow_sums: bool = False
 
 

@@ -27,6 +27,7 @@ _DIGITS = {
 }
 # Japanese accounts mark a negative amount with a triangle. The last two are the marks of Arabic script.
 _SIMPLER = str.maketrans("\u2212\u2013▲△\u2019\u066b\u066c", "----'.,", "\u200e\u200f")
+_UNUSUAL = re.compile(r"[^ -~£€]")
 _NOT_DIGITS = re.compile(r"\D")
 
 
@@ -74,5 +75,11 @@ def _simplified(cell: str) -> str:
     """The cell with ASCII in place of other digits, marks and spaces."""
     if cell.isascii():
         return cell
-    text = unicodedata.normalize("NFKC", cell).translate(_SIMPLER)
-    return re.sub(r"(?![0-9])\d", lambda digit: str(int(digit[0])), text)
+    return _UNUSUAL.sub(lambda found: _simpler(found[0]), cell)
+
+
+@lru_cache(maxsize=1024)
+def _simpler(character: str) -> str:
+    return (
+        str(int(character)) if character.isdecimal() else unicodedata.normalize("NFKC", character).translate(_SIMPLER)
+    )

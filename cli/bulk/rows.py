@@ -12,7 +12,7 @@ import msgspec
 from ...api.checks import Forecast
 from ...base.errors import CommandInvalid, FencepostError
 from ...base.values import encode, shown
-from ...outbox.state.codec import Command, check_command, with_metadata, with_trace
+from ...outbox.state.codec import Command, check_command, check_sizes, with_metadata, with_trace
 from ..payload import parse_json
 from .fields import NOT_UTF8, FieldCheck, Fields, lack
 from .layout import Cells, Doubt, Record
@@ -77,7 +77,7 @@ def parse_row(
         command = Command(operation_id, resource, effect, lane, _encode_cells(payload) if is_csv else encode(payload))
         if fields.metadata or fields.shared_metadata:
             command = with_metadata(command, fields.shared_metadata | _metadata(value, fields.metadata, is_csv))
-        check_command(command)
+        (check_sizes if is_csv and not command.metadata else check_command)(command)  # Cells are only strings.
     except CommandInvalid as error:
         return Refusal(line, operation_id, error, isinstance(error, Doubt), cells)
     return Row(line, with_trace(command, fields.trace), cells)
@@ -93,7 +93,8 @@ def _parsed(text: str, fields: Fields) -> Any:
 
 
 def _name(value: Any, path: str, what: str) -> str:
-    found = find(value, path)
+    if type(found := find(value, path)) is str and found:
+        return found
     if found is MISSING or found is None or found == "":
         raise CommandInvalid(lack("the line", value, path, what))
     if isinstance(found, bool) or not isinstance(found, (str, int)):

@@ -46,9 +46,9 @@ class Source:
         try:
             found = self._open()
             if isinstance(found, tuple):
-                self.table = Table(found[0], self._fields, self._reading, target, self.layout)
-                yield from ((doubt.line, doubt) for doubt in self.table.survey(found[1]))
-                count = self.table.count
+                table = self._table(found[0], target)
+                yield from ((doubt.line, doubt) for doubt in table.survey(self._rows))
+                count = table.count
             else:
                 for _ in found:
                     count += 1
@@ -65,12 +65,18 @@ class Source:
         try:
             found = self._open()
             if isinstance(found, tuple):
-                self.table = self.table or Table(found[0], self._fields, self._reading, target, self.layout)
-                found = self.table.records(found[1])
+                found = self._table(found[0], target).records(found[1])
             for number, record in found:
                 yield number, record
         except CommandInvalid as error:
             yield number + 1, error
+
+    def _table(self, header: Header, target: Target) -> Table:
+        self.table = self.table or Table(header, self._fields, self._reading, target, self.layout, is_file=self.is_file)
+        return self.table
+
+    def _rows(self) -> Iterator[TextRow]:
+        return found[1] if isinstance(found := self._open(), tuple) else iter(())
 
     def _open(self) -> Iterator[Record] | tuple[Header, Iterator[TextRow]]:
         id_column = self._fields.column(self._fields.operation_id)

@@ -2,8 +2,8 @@
 
 import asyncio
 import os
-from collections.abc import AsyncIterator, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from collections.abc import AsyncGenerator, AsyncIterator, Iterator
+from contextlib import ExitStack, aclosing, contextmanager, suppress
 from functools import partial
 from typing import IO, Any
 
@@ -17,7 +17,7 @@ from ..input_files import open_source
 from ..scheduled import not_due, scheduled_beyond
 from ..unknown_names import warning_if_unknown
 from .earlier import Earlier
-from .forecasts import Forecaster, Rehearsal
+from .forecasts import Forecaster, Rehearsal, Rows
 from .journal import Journal
 from .layout import Cells, Record, Skipped
 from .progress import progress_display
@@ -182,17 +182,26 @@ class _Bulk:
             replaces=bool(self._options["replace"]),
             checks_header=not self._options["allow_missing_fields"],
         )
-        async for rows in self._reader.batches(self._records, self._skipped):
-            self._open_cells |= {row.line: row.cells for row in rows if row.cells}
-            if target.may_wait:
-                rows = await extra_fields.check(rows)
-            if self._source.layout.is_results_file or self._options["dry_run"] or self._options["replace"]:
-                rows = await forecaster.foresee(rows)
-            else:
-                self._earlier.mark_repeats(rows)
-            self._open_repeats |= {row.line: row.repeats for row in rows if isinstance(row, Row) and row.repeats}
-            for row in rows:
-                yield row
+
+        async def checked() -> AsyncIterator[Rows]:
+            async for rows in self._reader.batches(self._records, self._skipped):
+                self._open_cells |= {row.line: row.cells for row in rows if row.cells}
+                yield await extra_fields.check(rows) if target.may_wait else rows
+
+        async def marked() -> AsyncGenerator[Rows]:
+            async for rows in checked():
+                if self._source.layout.is_results_file or self._options["dry_run"] or self._options["replace"]:
+                    yield await forecaster.foresee(rows)
+                else:
+                    self._earlier.mark_repeats(rows)
+                    yield rows
+
+        is_ahead = self._options["dry_run"] and self._source.is_file
+        async with aclosing(forecaster.foresee_ahead(checked()) if is_ahead else marked()) as batches:
+            async for rows in batches:
+                self._open_repeats |= {row.line: row.repeats for row in rows if isinstance(row, Row) and row.repeats}
+                for row in rows:
+                    yield row
 
     def _skipped(self, line: int, row: Skipped) -> None:
         self.summary.skip(line, row)

@@ -3,9 +3,10 @@
 A file is surveyed whole before any record is taken from it. A pipe is surveyed row by row, and ends at its first doubt.
 """
 
+from bisect import bisect
 from collections import Counter
-from collections.abc import Iterator
-from itertools import chain, islice, repeat
+from collections.abc import Callable, Iterator, Sequence
+from itertools import chain, repeat
 
 from ...base.errors import CommandInvalid
 from ...base.field_kinds import OTHERS, FieldKind
@@ -31,11 +32,17 @@ from .layout import (
 from .target import Target
 from .totals import SAMPLE_ROWS, Totals
 
+_Shaped = tuple[int, list[str], int]
+"""A row's line, its cells, and how many of those the input has."""
+_BATCH_CHARACTERS = 1 << 20
+
 
 class Table:
     """The constructor raises :class:`CommandInvalid` if the header does not fit the options."""
 
-    def __init__(self, header: Header, fields: Fields, reading: Reading, target: Target, layout: Layout) -> None:
+    def __init__(
+        self, header: Header, fields: Fields, reading: Reading, target: Target, layout: Layout, *, is_file: bool
+    ) -> None:
         self._header, self._layout, self._line = header, layout, header.line
         id_column = fields.column(fields.operation_id)
         named = {*map(fields.column, (fields.lane, fields.payload, *fields.metadata)), *fields.columns.values()}
@@ -50,7 +57,10 @@ class Table:
         self._positions: dict[str, int] = fields.renamed(positions, is_csv=True)
         """By the name of each field, its column."""
         self._totals = Totals(
-            names.index(id_column), [at for at in positions.values() if at not in self._added], reading
+            names.index(id_column),
+            [at for at in positions.values() if at not in self._added],
+            reading,
+            adds=not is_file,
         )
         self._declared = self._declared_kinds(reading)
         kinds = {name: kind for name in self._positions if (kind := self._kind(name, fields, target))}
@@ -67,7 +77,9 @@ class Table:
                 self._columns.append((at, Typed(names[at], kind, reading, is_strict=at in self._declared)))
         self._faults: dict[int, Doubt] = {}
         """The first damaged cell of each column."""
-        self._is_surveyed = False
+        self._is_file = is_file
+        self._unusual: list[int] = []
+        """The bounds of the ranges of lines in which some row may be no command."""
         self.count = 0
         """How many rows have been seen that are to be commands."""
         layout.head = [*header.above, (header.line, self._own(header.cells[: self._named_width]))]
@@ -91,39 +103,40 @@ class Table:
         kind = target.kinds.get(name, others) if not fields.payload else others if name == fields.payload else None
         return kind or ("text" if name in (fields.lane, *fields.metadata) else None)
 
-    def survey(self, rows: Iterator[TextRow]) -> list[Doubt]:
-        """Read all rows of a file. If there is no doubt, :meth:`records` can then be given the same rows."""
-        shaped = self._shaped(rows)
+    def survey(self, read: Callable[[], Iterator[TextRow]]) -> list[Doubt]:
+        """``read`` gives all rows of a file. If there is no doubt, :meth:`records` can then be given the same rows."""
         try:
-            sample = list(islice(shaped, SAMPLE_ROWS))
-            widths = Counter(width for _, _, width in sample)
-            self._usual_width = max(widths, key=widths.__getitem__, default=0)
-            for _, cells, _ in sample:
-                self._totals.learn(cells)
-            for line, cells, width in chain(sample, shaped):
-                if not self._skipped_as(line, cells, is_new=True):
-                    self._see(line, cells, width)
+            for batch in _batches(self._shaped(read())):
+                if not self._usual_width:
+                    self._usual_width = Counter(width for _, _, width in batch).most_common(1)[0][0]
+                    for _, cells, _ in batch:
+                        self._totals.learn(cells)
+                self._see(batch)
+            if self._totals.begin_adding():
+                for line, cells, _ in self._shaped(read()):
+                    self._skipped_as(line, cells, is_new=True)
         except CommandInvalid as error:
             return [Doubt(error.message, line=self._line + 1)]
         self._totals.end()
-        self._is_surveyed = True
         return self._doubts()
 
     def records(self, rows: Iterator[TextRow]) -> Iterator[Record]:
         for line, cells in self._header.above:
             if (text := _text(cells)) and not text.startswith("sep="):
                 yield line, Skipped("a title", text)
-        is_new, kept = not self._is_surveyed, self._layout.rows
+        is_new, kept = not self._is_file, self._layout.rows
         columns = self._columns if is_new else [(at, each) for at, each in self._columns if _converts(each)]
         for line, cells, width in self._shaped(rows, None if kept is None else self._layout.gaps):
             self._usual_width = self._usual_width or width
-            what = self._skipped_as(line, cells, is_new=is_new)
-            problem = "" if what else self._misshape(cells, width)
+            what = problem = ""
+            if is_new or bisect(self._unusual, line) % 2:
+                what = self._skipped_as(line, cells, is_new=is_new)
+                problem = "" if what else self._misshape(cells, width)
             if kept is not None:
                 kept[line] = self._own(cells[: width if problem else self._named_width])
             if is_new:
-                if not what:
-                    self._see(line, cells, width)
+                if not (what or problem):
+                    self._see_cells([line], [*zip(cells)])
                     self._totals.learn(cells)
                 if doubts := self._doubts():
                     yield line, doubts[0]
@@ -133,7 +146,7 @@ class Table:
                 continue
             for at, column in columns:
                 cells[at] = column.value(cells[at])
-            row = {name: cells[at] for name, at in self._positions.items()}
+            row = {name: str(cells[at]) for name, at in self._positions.items()}
             if self._is_results_file:
                 row = EarlierResult(row)
                 row.state, row.operation_id = self._state(cells), cells[self._names.index(ID_COLUMN)]
@@ -144,9 +157,7 @@ class Table:
         found = (each if isinstance(each, Typed) else each.likely for _, each in self._columns)
         return [each.name for each in found if each and each.formatted and (each.kind == "date") == dates]
 
-    def _shaped(
-        self, rows: Iterator[TextRow], gaps: dict[int, int] | None = None
-    ) -> Iterator[tuple[int, list[str], int]]:
+    def _shaped(self, rows: Iterator[TextRow], gaps: dict[int, int] | None = None) -> Iterator[_Shaped]:
         """The rows that are neither empty nor the header again, padded, and each with its own width."""
         gap, named, header = 0, self._named_width, self._header.cells[: self._named_width]
         first_word = header[-1].split()[0]
@@ -189,22 +200,32 @@ class Table:
             return f"marked in {STATE_COLUMN}"
         return self._totals.skipped_as(line, cells, is_new=is_new)
 
-    def _see(self, line: int, cells: list[str], width: int) -> None:
-        self.count += 1
-        if self._misshape(cells, width):
-            return
+    def _see(self, batch: list[_Shaped]) -> None:
+        """Survey some rows. Most batches have only usual ones, and are looked at column by column."""
+        lines, rows, widths = zip(*batch, strict=True)
+        columns, text = list(zip(*rows, strict=False)), " ".join(map(" ".join, rows))
+        is_shaped = {*widths} == {self._usual_width} and not self._misshape(list(map("".join, columns)), widths[0])
+        if is_shaped and not self._is_results_file and self._totals.are_usual(lines, columns, text):
+            self.count += len(batch)
+        else:
+            self._unusual += (lines[0], lines[-1] + 1)
+            batch = [row for row in batch if not self._skipped_as(*row[:2], is_new=True)]
+            self.count += len(batch)
+            if not (batch := [row for row in batch if not self._misshape(*row[1:])]):
+                return
+            lines, rows, _ = zip(*batch, strict=True)
+            columns = list(zip(*rows, strict=False))
+        self._see_cells(lines, columns)
+
+    def _see_cells(self, lines: Sequence[int], columns: Sequence[Sequence[str]]) -> None:
         for at, column in self._columns:
-            column.see(line, cells[at])
-        text = "".join(cells)
-        if (
-            self._layout.is_workbook
-            or may_be_damaged(text)
-            or "'" in text
-            or not (text.isascii() or text.isprintable())
-        ):
-            for at in self._positions.values():
-                if at not in self._faults and (doubt := self._fault(line, at, cells[at])):
-                    self._faults[at] = doubt
+            column.see(lines, columns[at])
+        for at in self._positions.values():
+            text = "".join(columns[at])
+            is_odd = may_be_damaged(text) or "'" in text or not (text.isascii() or text.isprintable())
+            if is_odd or self._layout.is_workbook:
+                for doubt in filter(None, map(self._fault, lines, repeat(at), columns[at])):
+                    self._faults.setdefault(at, doubt)
 
     def _fault(self, line: int, at: int, cell: str) -> Doubt | None:
         name, declared = self._names[at], self._declared.get(at)
@@ -228,6 +249,19 @@ class Table:
             return totals  # The cells of such a row may be the cause of any other doubt.
         columns = (column.doubt() for at, column in self._columns if at not in self._faults)
         return sorted((*self._faults.values(), *filter(None, columns)), key=lambda doubt: doubt.line)
+
+
+def _batches(rows: Iterator[_Shaped]) -> Iterator[list[_Shaped]]:
+    batch: list[_Shaped] = []
+    size = 0
+    for row in rows:
+        batch.append(row)
+        size += len("".join(row[1]))
+        if len(batch) == SAMPLE_ROWS or size > _BATCH_CHARACTERS:
+            yield batch
+            batch, size = [], 0
+    if batch:
+        yield batch
 
 
 def _converts(column: Typed | Untyped) -> bool:

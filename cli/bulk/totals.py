@@ -31,6 +31,7 @@ _SUM_WORDS = frozenset(unicodedata.normalize("NFKC", _WORDS).casefold().split())
 _LABEL_WORDS = _SUM_WORDS | {"grand", "sub", "général", "general", "amount"}
 _PUNCTUATION = str.maketrans(dict.fromkeys(":;,.*=()[]", " "))
 _DIGIT = re.compile(r"\d")
+_WITHOUT_DIGIT = re.compile(r"\0[^\d\0]*+\0")
 _EDGE_ROWS, _DOUBTS_MAX = 3, 10
 
 
@@ -74,8 +75,9 @@ class _Group:
 
 
 class Totals:
-    def __init__(self, id_at: int, named: Sequence[int], reading: Reading) -> None:
+    def __init__(self, id_at: int, named: Sequence[int], reading: Reading, *, adds: bool) -> None:
         """``named`` has the positions of the columns, and ``id_at`` that of the id."""
+        self._adds = adds
         self._id_at, self._others, self._reading = id_at, [at for at in named if at != id_at], reading
         self._sample: Counter[tuple[bool, bool]] = Counter()
         """How many ids have a digit, and a space."""
@@ -106,6 +108,19 @@ class Totals:
         self._has_digit, self._has_space = usual
         self._filled = [at for at in self._others if self._empty[*usual, at] <= (count > 3)]
         self._amounts = [at for at in self._others if self._numbers[at] > 0]
+
+    def are_usual(self, lines: Sequence[int], columns: Sequence[Sequence[str]], text: str) -> bool:
+        """A quick test of many rows, of which ``text`` has all the cells. If it holds, they are all commands."""
+        ids = "\0".join(columns[self._id_at])
+        if (" " in ids and not self._has_space) or (self._has_digit and _WITHOUT_DIGIT.search(f"\0{ids}\0")):
+            return False
+        is_filled = all(all(map(str.strip, columns[at])) for at in (self._id_at, *self._filled))
+        return is_filled and not _has_label(text) and self._reading.skip_lines.isdisjoint(lines)
+
+    def begin_adding(self) -> bool:
+        """Prepare to see the same rows again, and to add them up. False if no row needs that, as in most files."""
+        self._adds, self._rows, self._groups = bool(self._groups), 0, {}
+        return self._adds
 
     def skipped_as(self, line: int, cells: Sequence[str], *, is_new: bool) -> str:
         """What the row is, if it is no command. With ``is_new``, it also counts towards :meth:`doubts`."""
@@ -153,7 +168,7 @@ class Totals:
         return any(_has_label(cell) and _LABEL_WORDS.issuperset(_words(cell)) for cell in self._texts(cells))
 
     def _add(self, cells: Sequence[str], sums: Counter[tuple[int, str]]) -> None:
-        for at in self._amounts:
+        for at in self._amounts if self._adds else ():
             readings = number_readings(cells[at])
             for mark in MARKS:
                 if value := readings.get(mark):

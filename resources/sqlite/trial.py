@@ -69,8 +69,23 @@ class _Copy:
     def try_each(self, attempts: Sequence[Attempt]) -> Binding:
         until_s = time.monotonic() + TRIAL_S
         self._connection.set_progress_handler(lambda: time.monotonic() > until_s, STEPS_PER_CHECK)
-        misfits = list(map(partial(misfit_of, self._write), attempts))
-        return Binding(misfits, self._unchecked)
+        misfit = partial(misfit_of, self._write)
+        # The first row shows which parameters go to columns for text, without which the others cannot be merged.
+        misfits, rest = list(map(misfit, attempts[:1])), attempts[1:]
+        return Binding(
+            misfits + ([""] * len(rest) if self._all_fit(rest) else list(map(misfit, rest))), self._unchecked
+        )
+
+    def _all_fit(self, attempts: Sequence[Attempt]) -> bool:
+        if self._writing.multi is None or not attempts:
+            return False
+        self._connection.execute("BEGIN")
+        try:
+            return self._writing.multi.execute(self._connection, self._writing.bind_all(attempts)) == len(attempts)
+        except NotBindable, sqlite3.Error:
+            return False
+        finally:
+            self._connection.rollback()
 
     def _write(self, attempt: Attempt) -> None:
         connection, parameters = self._connection, self._whole.bind(attempt)
