@@ -11,7 +11,8 @@ mag giu lug set ott out mrt mei maj des sty lut kwi cze lip sie wrz paź lis gru
 янв фев мар апр май июн июл авг сен окт ноя дек
 """
 _MONTHS = tuple(_MONTH_STARTS.split())
-_PLAIN_NUMBER = re.compile(r"-?(?:0|[1-9]\d{0,10})(?:[.,]\d{1,4})?", re.ASCII)
+_PLAIN_NUMBER = re.compile(r"-?(?:0|[1-9]\d{0,10})(?:[.,]\d\d?)?", re.ASCII)
+"""With three decimals, a spreadsheet of another country would read the number differently."""
 _FORMULA = re.compile(rf"""[\s"']*[{SIGNS}]|[\t\r]""")
 _EXPONENT = re.compile(r"\s*[\d.,]+[Ee][-+]?\d+\s*")
 _DIGIT, _WORD = re.compile(r"\d"), re.compile(r"[^\W\d_]+")

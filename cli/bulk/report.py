@@ -21,7 +21,7 @@ _TO_REPLACE = "if a row's command has failed, correct the row and pass --replace
 
 class Report:
     def __init__(self, render: Renderer, summary: Summary, cancel: str, *, replaces: bool) -> None:
-        """``cancel`` is the shell command that cancels what the run has submitted."""
+        """``cancel`` ends the sentence that says how to cancel what the run has submitted."""
         self._render, self._summary, self._cancel, self._replaces = render, summary, cancel, replaces
         self._shown: Counter[str] = Counter()
         self._not_shown = 0
@@ -96,7 +96,7 @@ class Report:
             times = "once" if summary.reroutes == 1 else f"{summary.reroutes} times"
             footer.append(f"the leader changed {times}; the longest pause was {summary.longest_reroute_s:.1f} s")
         if summary.fates[Fate.UNKNOWN] and (summary.interrupted or summary.stopped):
-            footer.append(f"commands that were committed still run; if the file is wrong:  {self._cancel}")
+            footer.append(f"commands that were committed still run; if the file is wrong{self._cancel}")
         if summary.fates[Fate.UNKNOWN] or summary.first_error or summary.interrupted:
             footer.append("run the same command again: operation ids make it safe")
         footer += self._next_step()

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import shlex
 from collections.abc import AsyncGenerator, AsyncIterator, Iterator
 from contextlib import ExitStack, aclosing, contextmanager, suppress
 from functools import partial
@@ -55,7 +56,8 @@ class _Bulk:
         self._warn, self._timeout_s = session.render.warning, session.settings.timeout_s(CLIENT_TIMEOUT_S)
         self.summary = Summary(stop_on_error=options["stop_on_error"])
         self._cancel = options["cancel_command"]
-        self._report = Report(session.render, self.summary, self._cancel, replaces=bool(options["replace"]))
+        advice = f":  {self._cancel}" if is_regular_file(stream) else f", send it again into:  {self._cancel} --yes"
+        self._report = Report(session.render, self.summary, advice, replaces=bool(options["replace"]))
         self._reader = Reader(resource, effect, stream, options, self._warn, stack)
         self._source = self._reader.source
         self._earlier = Earlier(stack)
@@ -83,7 +85,10 @@ class _Bulk:
                 raise not_due(command.operation_id, not_before_ns)
             return bool(not_before_ns)
 
-        names = warning_if_unknown(session, self._resource, self._effect, self._cancel, linger=wait is not Wait.DONE)
+        # A pipe cannot be named. But if the effect is unknown, no other input has commands for it that could run.
+        everything = ("fencepost", "command", "cancel", "--resource", self._resource, "--effect", self._effect)
+        cancel = self._cancel if self._source.is_file else shlex.join(everything)
+        names = warning_if_unknown(session, self._resource, self._effect, cancel, linger=wait is not Wait.DONE)
         async with client, names:
             use_strict_lanes(client)
             target = await self._target()

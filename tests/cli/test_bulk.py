@@ -14,7 +14,7 @@ import pytest
 
 from fencepost.base.errors import NoLeader
 from fencepost.base.values import encode
-from fencepost.cli.bulk.progress import count_records, progress_display
+from fencepost.cli.bulk.progress import progress_display
 from fencepost.cli.bulk.rows import Row
 from fencepost.cli.bulk.run import BulkRun
 from fencepost.cli.bulk.summary import Fate, Summary
@@ -450,16 +450,11 @@ def test_the_exit_code_of_a_run_with_mixed_outcomes_follows_a_fixed_precedence()
     assert code(None, 0, done=3, replayed=1) == 0
 
 
-async def test_progress_is_printed_as_plain_lines_without_a_terminal(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    (tmp_path / "rows").write_text("{}\n\n{}\n{}\n")
+async def test_progress_is_printed_as_plain_lines_without_a_terminal(capsys: pytest.CaptureFixture[str]) -> None:
     summary = Summary(fates=Counter({Fate.DONE: 1, Fate.REFUSED: 1}))
-    with (tmp_path / "rows").open("rb") as stream:
-        async with progress_display(Renderer(), summary, count_records(stream, "id"), line_every_s=0):
-            for _ in range(3):
-                await asyncio.sleep(0)
-        assert stream.read(2) == b"{}"  # counting the lines has not consumed the stream
+    async with progress_display(Renderer(), summary, 3, line_every_s=0):
+        for _ in range(3):
+            await asyncio.sleep(0)
     assert capsys.readouterr().err.splitlines()[0] == "2 of 3 lines: 1 done, 1 refused"
 
 

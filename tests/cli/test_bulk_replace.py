@@ -195,7 +195,7 @@ def test_a_row_with_an_unknown_outcome_is_not_paid_again_under_a_changed_id(payo
     assert run("resource", "resume", "ledger", *cluster).exit_code == 0
     header, row = results.read_text().splitlines()
     assert row.split(",")[4] == "unknown"
-    as_saved = [cell.lstrip("0") if cell.isdigit() and slip == "zeros" else cell for cell in row.split(",")]
+    as_saved = ["7" if slip == "zeros" else "007", *row.split(",")[1:]]
     write(edited, [header, ",".join(as_saved)])
     assert bulk(payouts, f"@{edited}")[1]["stopped"] == "at line 2: COMMAND_INVALID"
     assert (bulk(payouts, f"@{results}", *prefix)[0], len(paid(payouts))) == (0, 1)

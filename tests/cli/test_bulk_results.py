@@ -10,14 +10,18 @@ import tempfile
 from contextlib import ExitStack
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from fencepost.base.errors import NotFound
-from fencepost.cli.bulk.fields import likeliest
-from fencepost.cli.bulk.formats import records
-from fencepost.cli.bulk.layout import RESULT_COLUMNS, Layout
+from fencepost.cli.bulk.escapes import escaped, unescaped
+from fencepost.cli.bulk.fields import Fields, likeliest
+from fencepost.cli.bulk.layout import RESULT_COLUMNS, Reading
 from fencepost.cli.bulk.results import CELL_CHARACTERS_MAX, Results
 from fencepost.cli.bulk.scratch import scratch_database
+from fencepost.cli.bulk.source import Source
 from fencepost.cli.bulk.summary import Fate, LineOutcome, Status
+from fencepost.cli.bulk.target import Target
 
 from .bulk_helpers import PAYOUTS, bulk, counts, write
 from .nodes import Cluster
@@ -69,11 +73,12 @@ def test_results_are_written_as_the_input_is_and_can_be_submitted_again(
         (f"{prefix}1", "succeeded", '"{""payee"":""Zoë""}"', ""),
         (f"{prefix}2", "failed", "", error),
     )
+    lines[1] = lines[1].replace('"', "")
     expected = "".join(separator.join((line, *more)) + ending for line, more in zip(lines, added, strict=True))
     assert results.read_bytes() == mark + expected.encode(encoding)
     code, body = bulk(payouts, f"@{results}", *options, "--results", str(again))
     assert (code, counts(body), body["failed_earlier"]) == (8, {"replayed": 1, "failed": 1}, 1)
-    assert again.read_bytes() == mark + expected.replace('"Zoë"' + separator, "Zoë" + separator).encode(encoding)
+    assert again.read_bytes() == mark + expected.encode(encoding)
 
 
 def test_rows_that_are_refused_keep_their_place_and_stay_refused(payouts, tmp_path):
@@ -85,7 +90,7 @@ def test_rows_that_are_refused_keep_their_place_and_stay_refused(payouts, tmp_pa
         "r2;short",
         "r3;long;3;more",
         ";nobody;4",
-        "Total;;1",
+        "Total;;5",
     ]
     results = tmp_path / "results.csv"
     _, first = bulk(payouts, write(tmp_path / "in.csv", lines), "--results", str(results))
@@ -96,17 +101,34 @@ def test_rows_that_are_refused_keep_their_place_and_stay_refused(payouts, tmp_pa
         ("r2", "short", "", "refused"),
         ("r3", "long", "3", "refused"),
         ("", "nobody", "4", "refused"),
-        ("Total", "", "1", "refused"),
+        ("Total", "", "5", "skipped"),
     ]
     _, second = bulk(payouts, f"@{results}")
-    assert (counts(first), counts(second)) == ({"done": 1, "refused": 5}, {"replayed": 1, "refused": 5})
+    assert (counts(first), counts(second)) == ({"done": 1, "refused": 3}, {"replayed": 1, "refused": 3})
 
 
-def test_what_follows_invalid_csv_is_copied(payouts, tmp_path):
-    rest, results = ['q2,"ok"x,2', "q3,c,3"], tmp_path / "results.csv"
-    bulk(payouts, write(tmp_path / "in.csv", ["id,payee,cents", "q1,a,1", *rest]), "--results", str(results))
-    lines = results.read_text().splitlines()
-    assert (lines[3:], "invalid CSV" in lines[2]) == (rest, True)
+def test_invalid_csv_stops_a_file_before_its_first_row(payouts, tmp_path):
+    code, body = bulk(payouts, write(tmp_path / "in.csv", ["id,payee,cents", "q1,a,1", 'q2,"ok"x,2', "q3,c,3"]))
+    assert (code, body["stopped"], payouts.ids()) == (2, "at line 3: COMMAND_INVALID", [])
+
+
+@pytest.mark.parametrize("flags", [(), ("--dry-run",), ("--replace", "failed")])
+def test_of_two_equal_rows_only_the_first_has_the_state_of_their_command(payouts, tmp_path, flags):
+    source, results = write(tmp_path / "in.csv", ["id,payee,cents", *[f"twice{len(flags)},a,5"] * 2]), tmp_path / "out"
+    result = run(
+        "submit",
+        "ledger",
+        "credit",
+        "--bulk",
+        source,
+        "--results",
+        str(results),
+        "--endpoints",
+        payouts.endpoints,
+        *flags,
+    )
+    assert [row[4] for row in rows_of(results)[1:]] == ["valid" if "--dry-run" in flags else "succeeded", "repeated"]
+    assert ("it repeats line 2" in result.stderr, "sum of 'cents': 5\n" in result.stdout) == (True, True)
 
 
 def test_empty_rows_keep_the_numbers_of_the_others(payouts, tmp_path):
@@ -150,14 +172,6 @@ def test_a_run_without_outcomes_keeps_the_earlier_results(payouts, tmp_path, sli
     assert (results.read_text(), "succeeded" in earlier) == (earlier, True)
 
 
-@pytest.mark.parametrize(("encoding", "warns"), [("utf-8", True), ("cp1252", False)])
-def test_a_wrong_encoding_gets_a_warning(payouts, tmp_path, encoding, warns):
-    (tmp_path / "in.csv").write_text("id,payee,cents\ne,Café,1\n", encoding)
-    options = ("--endpoints", payouts.endpoints, "--dry-run", "--encoding", "cp1252")
-    result = run("submit", "ledger", "credit", "--bulk", f"@{tmp_path / 'in.csv'}", *options)
-    assert (result.exit_code, "looks like UTF-8" in result.stderr) == (0, warns)
-
-
 def test_json_input_gives_json_lines(payouts, tmp_path):
     rows, results = [{"id": "j1", "payee": "a", "cents": 1}, "{broken"], tmp_path / "results.jsonl"
     bulk(payouts, write(tmp_path / "in.jsonl", rows), "--results", str(results))
@@ -194,7 +208,7 @@ def test_results_are_complete_after_a_resumed_run(payouts, tmp_path, kept):
 
 
 def test_an_interrupted_run_says_so_and_accounts_for_every_row(cluster, tmp_path):
-    source = write(tmp_path / "in.csv", ["id,note", *(f"i{number},x" for number in range(3000))])
+    source = write(tmp_path / "in.csv", ["id,note", *(f"i{number},x" for number in range(3000)), "Total,"])
     cluster.held.add("i2")
     options = ("--endpoints", cluster.endpoints, "--window=1", "--results", str(tmp_path / "results.csv"))
     process = start("submit", "bank", "pay", "--bulk", source, *options)
@@ -205,18 +219,20 @@ def test_an_interrupted_run_says_so_and_accounts_for_every_row(cluster, tmp_path
     assert process.returncode == 130
     assert re.search(r"^not submitted +2997$", output, re.MULTILINE)
     assert "interrupted; 2997 later lines were not read" in output
-    assert "fencepost command cancel --resource bank --effect pay" in output
-    found = rows_of(tmp_path / "results.csv")[1:]
+    assert f"fencepost command cancel --resource bank --effect pay --bulk {source}\n" in output
+    *found, total = rows_of(tmp_path / "results.csv")[1:]
+    assert total[3] == "skipped"
     assert [row[0] for row in found] == [f"i{number}" for number in range(3000)]
     assert [row[3] for row in found] == ["succeeded", "succeeded", "unknown", *["not submitted"] * 2997]
 
 
 def written(tmp_path, statuses, encoding=""):
     """The results file for rows that end in reverse order."""
-    layout, text = Layout(encoding), "id;a\n" + "".join(f"{number};=1\n" for number in range(len(statuses)))
+    text = "id;a\n" + "".join(f"{number};=1\n" for number in range(len(statuses)))
     with ExitStack() as stack:
-        results = Results(tmp_path / "results.csv", layout, stack)
-        found = list(results.watch(records(io.BufferedReader(io.BytesIO(text.encode())), "id", layout=layout)))
+        source = Source(io.BufferedReader(io.BytesIO(text.encode())), Fields("id"), Reading(), encoding, stack)
+        results = Results(tmp_path / "results.csv", source.layout, stack)
+        found = list(results.watch(source.records(Target())))
         for (line, _), status in reversed(list(zip(found, statuses, strict=True))):
             results.add(LineOutcome(line, status.state, Fate.DONE, None, status))
         results.write(reads_rest=True)
@@ -233,7 +249,39 @@ def test_nothing_that_is_added_can_become_a_formula(tmp_path, delimiter):
     found = rows_of(written(tmp_path, [Status(text, text, text) for text in texts]), delimiter=delimiter)
     assert len(found) == 1 + len(texts)
     formulas = {cell for row in found for cell in row if cell.startswith(tuple("=+-@\uff1d\t\r"))}
-    assert formulas == ({"=1"} if delimiter == ";" else set())  # The input's own cells are left as they are.
+    assert formulas == set()
+
+
+@pytest.mark.parametrize(
+    "cell",
+    [
+        "JAN-12",
+        "1-2",
+        "Okt 3",
+        "2027-01-04",
+        "007",
+        "4001234567890123",
+        "1e5",
+        "1.250",
+        "$5",
+        "12:30",
+        "TRUE",
+        "=1+1",
+        "'=1",
+    ],
+)
+def test_a_cell_that_a_spreadsheet_would_change_gets_an_apostrophe(cell):
+    assert escaped(cell) == f"'{cell}"
+
+
+@pytest.mark.parametrize("cell", ["P-1", "INV-7", "-12.50", "12,5", "12 Main St", "'tis", "0a4f-11"])
+def test_plain_numbers_and_other_text_do_not(cell):
+    assert escaped(cell) == cell
+
+
+@given(st.text("'\"=-@,; \t\r\n01.aE"), st.booleans())
+def test_every_cell_reads_back_as_it_was(cell, is_name):
+    assert unescaped(escaped(cell, is_name=is_name)) == cell
 
 
 def test_a_character_that_the_encoding_lacks_is_escaped(tmp_path):
@@ -317,24 +365,3 @@ def test_a_wrong_option_uses_up_no_id(payouts, tmp_path, options, why):
     result = run("submit", "ledger", "credit", "--bulk", source, "--endpoints", payouts.endpoints, *options)
     assert (result.exit_code, payouts.ids()) == (2, [])
     assert why in result.stderr
-
-
-@pytest.mark.parametrize(
-    ("cell", "is_ambiguous"),
-    [
-        *((each, True) for each in ("04/01/2027", "4.1.27", "12-11-2027 08:30", "4. 1. 2027", "1/2/2027 9:00 AM")),
-        *((each, False) for each in ("2027-01-04", "13/01/2027", "04/04/2027", "1.2.3", "10.1.10.1", "4 Jan 2027")),
-    ],
-)
-def test_a_date_that_can_be_read_in_two_ways_gets_a_warning(payouts, tmp_path, cell, is_ambiguous):
-    source = write(tmp_path / "in.csv", ["id;payee;cents;Due", f"date;a;1;{cell}"])
-    result = run("submit", "ledger", "credit", "--bulk", source, "--endpoints", payouts.endpoints, "--dry-run")
-    assert result.exit_code == 0
-    assert ('line 2: "Due" is' in result.stderr, "can be swapped: 'Due'" in result.stdout) == (is_ambiguous,) * 2
-
-
-@pytest.mark.parametrize(("line", "warns"), [("a;b;1.250", True), ("a;b;1.25", False), ("a,b,1.250", False)])
-def test_a_point_before_three_digits_may_mean_thousands_in_a_file_with_semicolons(payouts, tmp_path, line, warns):
-    source = write(tmp_path / "in.csv", [line[1].join(["id", "payee", "cents"]), line])
-    result = run("submit", "ledger", "credit", "--bulk", source, "--endpoints", payouts.endpoints, "--dry-run")
-    assert ("looks like a formatted number" in result.stderr) == warns

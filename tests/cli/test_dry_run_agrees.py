@@ -38,7 +38,7 @@ effects.pay.sql = "INSERT INTO paid VALUES (:cents, :note)"
 COLUMNS = {"id": "Reference", "lane": "Cost Centre", "cents": "Amount Cents", "note": "Remark"}
 ENDED = ("succeeded", "failed", "dead", "discarded", "cancelled", "replaced")
 UNFINISHED = {"books": ("committed",), "desk": ("committed", "dispatched", "retry-wait", "in-doubt")}
-MISFITS = ("12,50", "1.5", "ten", "")
+MISFITS = ("12.25", "1.5", "ten", "")
 
 Line = dict[str, str] | str
 """A row's fields, or a malformed line."""

@@ -10,13 +10,17 @@ import pytest
 
 from fencepost.base.errors import CommandInvalid
 from fencepost.cli.app import UsageProblem
-from fencepost.cli.bulk.formats import records
+from fencepost.cli.bulk import json_records
+from fencepost.cli.bulk.fields import Fields
+from fencepost.cli.bulk.formats import HEADER_CHARACTERS_MAX
 from fencepost.cli.bulk.paths import find
 from fencepost.cli.input_files import RECORD_CHARACTERS_MAX, read_payload, stdin_has_input
 from fencepost.cli.output import Renderer
 from fencepost.cli.payload import parse_time
 
 from ..processes import run_process
+from . import reading
+from .reading import records
 from .running import PROGRAM, environment, run, run_json
 
 ROWS = [{"id": "01", "note": 'Zoë, "]"\r\n'}, {"id": "02", "note": "x" * 70_000}]
@@ -38,8 +42,8 @@ FORMATS = {
 
 def read(tmp_path, data, id_field="id"):
     (tmp_path / "input").write_bytes(data)
-    with (tmp_path / "input").open("rb") as stream:
-        return [json.loads(each) if isinstance(each, str) else each.message for _, each in records(stream, id_field)]
+    found = reading.read(data, fields=Fields(id_field))
+    return [*found.rows, *found.doubts.values()]
 
 
 @pytest.mark.parametrize("name", FORMATS)
@@ -84,7 +88,8 @@ def test_a_record_is_read_as_soon_as_it_is_complete(text):
     plain = text.encode()
     for data, size in ((plain, 1), (plain, 999), (text.encode("utf-16"), 5), (gzipped_so_far(plain), 999)):
         found = records(io.BufferedReader(Trickle(data, size)), "id")
-        assert [json.loads(next(found)[1]) for _ in range(2)] == [{"id": "1"}, {"id": "2"}]
+        values = [next(found)[1] for _ in range(2)]
+        assert [json.loads(each) if isinstance(each, str) else each for each in values] == [{"id": "1"}, {"id": "2"}]
 
 
 def test_a_malformed_element_in_an_open_pipe_is_reported_at_once():
@@ -102,16 +107,41 @@ def test_a_malformed_element_in_an_open_pipe_is_reported_at_once():
     ],
 )
 def test_a_header_in_another_letter_case_is_read_as_the_options_spell_it(text, row):
-    found = records(io.BufferedReader(io.BytesIO(text.encode())), "id", other_fields=["account"])
-    assert [json.loads(each) for _, each in found] == [row]
+    assert reading.read(text, fields=Fields("id", lane="account")).rows == [row]
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        'id,"Payee\r\n Name"\r\n1,a\r\n',
+        "id,Payee Name,\n1,a\n",
+        "id,Payee Name\n1,a,\n",
+        ",id,,payee name,,\n,1,,a,,\n",
+        '[Draft] "Payouts"\n"May,\nJune";\n\nid;Payee Name\n1;a\n',
+    ],
+)
+def test_a_header_is_a_whole_record_whose_empty_columns_do_not_count(text):
+    assert reading.read(text, {"Payee Name": "text"}).rows == [{"id": "1", "Payee Name": "a"}]
+
+
+def test_a_row_with_a_separator_in_a_value_is_refused_although_its_last_cell_is_empty():
+    assert (
+        reading.read("id,cents,note,\n1,5,a\n2,6,b\n3,1,250,\n").rows[2] == "the CSV row has 4 fields and the header 3"
+    )
+
+
+@pytest.mark.parametrize("element", ['{"a": "}\\"]\\\\", "b": [%s0]}', '{"a": "%s"}'])
+def test_a_large_element_in_a_pipe_is_parsed_only_a_few_times(element, monkeypatch):
+    text, parsed, decode = element % ("{}, " * 20_000), [], json_records._SCANNER.raw_decode
+    monkeypatch.setattr(json_records._SCANNER, "raw_decode", lambda *each: parsed.append(len(each[0])) or decode(*each))
+    assert next(records(io.BufferedReader(Trickle(f"[{text}".encode(), 7))))[1] == text
+    assert sum(parsed) < 4 * len(text)
 
 
 @pytest.mark.parametrize("labels", ["ID,Remark\n", "Id,Remark\n\n", "ID,Remark\nNummer,Text\n", "Export,ID,7\n"])
 def test_labels_above_the_header_are_neither_the_header_nor_commands(labels):
-    found = records(io.BufferedReader(io.BytesIO(f"{labels}id,note\na,b\n".encode())), "id")
-    *above, row = [each for _, each in found]
-    assert [each.message for each in above] == ["the line is above the CSV header"] * len(labels.split())
-    assert json.loads(row) == {"id": "a", "note": "b"}
+    found = reading.read(f"{labels}id,note\na,b\n")
+    assert (len(found.skipped), found.rows) == (len(labels.split()), [{"id": "a", "note": "b"}])
 
 
 def test_json_lines_that_hold_arrays_are_read_line_by_line(tmp_path):
@@ -125,7 +155,8 @@ def test_json_lines_that_hold_arrays_are_read_line_by_line(tmp_path):
         (b"id,a,a\n1,2,3\n", 0, '"a" twice'),
         (b"id,a\n1,2\n2,3,50\n", 1, "3 fields and the header 2"),
         (b'id,a\n1,"open\n2,3\n', 0, "invalid CSV"),
-        (b"PK\x03\x04\n\n1\n2", 0, "ZIP"),
+        (b"\xd0\xcf\x11\xe0\n\n1\n2", 0, "save it as .xlsx"),
+        pytest.param(b"id," + b"a" * HEADER_CHARACTERS_MAX, 0, "header is longer than the limit", id="wide"),
         (b'[{"id": 1},', 1, "truncated"),
         (b'[{"id": 1}, {id: 2}, {"id": 3}]', 1, "the rest was not read"),
         (gzip.compress(b'{"id": 1}\n', mtime=0)[:-4], 1, "cannot be read completely"),

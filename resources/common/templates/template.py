@@ -18,6 +18,8 @@ _NUMBERS = {
     "integer": (re.compile(r"-?(0|[1-9][0-9]*)"), "a whole number such as -1250"),
 }
 """For ``{name:number}`` and ``{name:integer}``: the pattern that a value must match, and its description for errors."""
+_MIDNIGHT = re.compile(r"[T ]00:00:00\Z")
+"""Many programs export a date with this time."""
 _FORMS = ("", "json", "raw", "date", *_NUMBERS)
 
 
@@ -188,8 +190,9 @@ class _Field(NamedTuple):
         return text.encode()
 
     def _date(self, value: Any) -> str:
+        text = _MIDNIGHT.sub("", value.strip(" ")) if isinstance(value, str) else ""
         with suppress(ValueError):
-            if isinstance(value, str) and date.fromisoformat(text := value.strip(" ")).isoformat() == text:
+            if date.fromisoformat(text).isoformat() == text:
                 return text
         raise NotBindable(f"{self.name!r} is {shown(value)}, and the effect needs a date such as 2027-01-31")
 

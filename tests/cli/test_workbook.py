@@ -1,0 +1,105 @@
+"""Bulk input from an Excel workbook."""
+
+import io
+import sys
+import zipfile
+from datetime import date, datetime
+
+import pytest
+
+from fencepost.base.errors import CommandInvalid
+
+from .bulk_helpers import bulk, counts
+from .exports import workbook
+from .reading import read
+from .running import run
+
+
+def cell(value, pattern=None, kind="number", **options):
+    return read(workbook([["id", "v"], ["r1", value]], pattern and {"B2": pattern}), {"v": kind}, **options)
+
+
+@pytest.mark.parametrize(
+    ("value", "pattern", "sent"),
+    [
+        (1250, None, "1250"),
+        (0.1 + 0.2, None, "0.3"),
+        (1000.1 - 1000, "0.00", "0.10"),
+        (1.25, "0.000", "1.250"),
+        (-1250.5, '#,##0.00 "€";[Red]\\-#,##0.00', "-1250.50"),
+        (0.125, "0.0%", "0.125"),
+        (1e-7, None, "0.0000001"),
+        (123, "000000", "000123"),
+        (999_999_999_999_999, None, "999999999999999"),
+        (date(2027, 1, 4), "d/m/yy", "2027-01-04"),
+        (datetime(2027, 1, 4, 8, 30), None, "2027-01-04T08:30:00"),
+        (True, None, "TRUE"),
+    ],
+)
+def test_a_cell_is_sent_as_the_sheet_shows_its_value(value, pattern, sent):
+    for kind in ("unknown", "text"):
+        assert cell(value, pattern, kind).column("v") == [sent]
+
+
+def test_only_the_text_cells_of_a_column_have_a_format():
+    data = workbook([["id", "v"], ["r1", 1.125], ["r2", "1.125"], ["r3", "7,5"]])
+    assert read(data, {"v": "number"}).column("v") == ["1.125", "1125", "7.5"]
+
+
+def test_a_number_with_more_digits_than_a_spreadsheet_keeps_is_refused():
+    assert "lost its last digits" in cell(4001234567890120, kind="text").doubts[2]
+
+
+def test_a_number_that_the_sheet_shows_rounded_is_a_doubt():
+    assert "the sheet shows 33.33: for 33.3333333333333, pass --column v=number" in cell(100 / 3, "0.00").doubts[2]
+    assert cell(100 / 3, "0.00", declared={"v": "number"}).column("v") == ["33.3333333333333"]
+
+
+def test_an_error_is_a_doubt_and_a_remark_beside_the_table_is_not():
+    assert "a spreadsheet's error" in cell("#N/A").doubts[2]
+    assert read(workbook([["id", "v"], ["r1", 1, "", "checked"], ["r2"]])).rows == [
+        {"id": "r1", "v": "1"},
+        {"id": "r2", "v": ""},
+    ]
+
+
+def test_one_of_several_sheets_must_be_named():
+    assert read(workbook([["id"], ["a"]], Empty=[])).column("id") == ["a"]
+    data = workbook([["id"], ["a"]], **{"Last Month": [["id"], ["b"]]})
+    for sheet in ("", "May"):
+        with pytest.raises(CommandInvalid) as raised:
+            read(data, sheet=sheet)
+        assert raised.value.next_step == "pass --sheet Sheet or --sheet 'Last Month'"
+    assert read(data, sheet="last month").column("id") == ["b"]
+
+
+def test_a_workbook_that_cannot_be_read_names_the_cause(monkeypatch):
+    with zipfile.ZipFile(other := io.BytesIO(), "w") as archive:
+        archive.writestr("rows.csv", "id\n1\n")
+    data = workbook([["id"]])
+    for broken in (other.getvalue(), data[:-100]):
+        with pytest.raises(CommandInvalid, match="cannot be read as an Excel workbook"):
+            read(broken)
+    assert "give a workbook to --bulk as @FILE" in read(data, is_pipe=True).rows[0]
+    monkeypatch.setattr("fencepost.cli.bulk.workbook.UNPACKED_BYTES_MAX", 1000)
+    with pytest.raises(CommandInvalid, match="when unpacked, and the limit is"):
+        read(data)
+    monkeypatch.setitem(sys.modules, "openpyxl", None)
+    with pytest.raises(CommandInvalid, match="needs openpyxl"):
+        read(data)
+
+
+def test_the_results_of_a_workbook_are_csv_that_can_be_submitted_again(cluster, tmp_path):
+    rows = [["Payouts"], ["id", "due", "cents"], ["JAN-12", date(2027, 1, 4), 12.5], ["Total", "", 12.5]]
+    (tmp_path / "in.xlsx").write_bytes(workbook(rows))
+    source, results = f"@{tmp_path}/in.xlsx", tmp_path / "results.csv"
+    assert (
+        "name them .csv"
+        in run(
+            "submit", "ledger", "credit", "--bulk", source, "--results", "out.xlsx", "--endpoints", cluster.endpoints
+        ).stderr
+    )
+    assert counts(bulk(cluster, source, "--results", str(results))[1]) == {"done": 1}
+    assert results.read_text("utf-8-sig").splitlines()[2].startswith("'JAN-12,'2027-01-04,12.5,'JAN-12,succeeded,")
+    code, body = bulk(cluster, f"@{results}")
+    assert (code, counts(body), body["skipped"]) == (0, {"replayed": 1}, 2)
