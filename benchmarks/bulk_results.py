@@ -1,6 +1,7 @@
 """What ``--results`` costs ``fencepost submit --bulk``, in rate, processor time and memory.
 
-    python -m benchmarks.bulk_results [--rounds 5] [--rows 20000] [--large 400000] [--only rate|memory]
+    python -m benchmarks.bulk_results [--rounds 5] [--rows 20000] [--large 400000] [--only rate|memory|check]
+        [--checked 100000]
 
 The input is a CSV export with mapped columns, and the resource is SQLite. Each run has three new nodes, and includes
 the start of the program. A round runs the file with and without ``--results``, in alternating order, and the ratios are
@@ -9,6 +10,9 @@ taken within each round. Processor time and peak memory are those of the command
 For memory, a small and a large file are each run with ``--results``, then run again to fill a resume file, and then run
 with that complete resume file. After every run, the database must have each row once, and the results file must have
 each row in order.
+
+The last comparison is of a dry run and of the first pass with the real run that follows them on the same nodes. The
+first pass is timed by a run that a doubt in the file's last row stops, so it includes the start of the program.
 """
 
 import argparse
@@ -61,19 +65,32 @@ class Export:
             file.writelines(f"P-{number};Payee {number % 1000};{number}\n" for number in range(rows))
 
     def submit(self, *options: str, resumed: int = 0) -> Usage:
-        command = [sys.executable, "-P", "-c", PROGRAM, "submit", "ledger", "credit", "--bulk", "@export.csv"]
-        command += [*COLUMNS, *options, "-o", "json", "--endpoints", ",".join(self._cluster.endpoints.values())]
         (self._folder / "results.csv").unlink(missing_ok=True)
+        elapsed_s = self.time_s("@export.csv", *options, resumed=resumed)
+        self._audit(has_results=RESULTS[0] in options)
+        processor_s, peak_kib = map(float, (self._folder / "usage").read_text().split())
+        return Usage(self._rows / elapsed_s, processor_s / self._rows * 1e6, peak_kib / 1024)
+
+    def time_s(self, *options: str, code: int = 0, **expected: int) -> float:
+        command = [sys.executable, "-P", "-c", PROGRAM, "submit", "ledger", "credit", "--bulk", *options, *COLUMNS]
+        command += ["-o", "json", "--endpoints", ",".join(self._cluster.endpoints.values())]
         started = time.perf_counter()
         finished = subprocess.run(
             command, cwd=self._folder, env=self._cluster.environment, stdin=subprocess.DEVNULL, capture_output=True
         )
         elapsed_s = time.perf_counter() - started
-        if finished.returncode or json.loads(finished.stdout)["resumed"] != resumed:
+        if finished.returncode != code or not expected.items() <= json.loads(finished.stdout).items():
             raise RuntimeError(f"the run went wrong: {finished.stdout.decode()}{finished.stderr.decode()}")
-        self._audit(has_results=RESULTS[0] in options)
-        processor_s, peak_kib = map(float, (self._folder / "usage").read_text().split())
-        return Usage(self._rows / elapsed_s, processor_s / self._rows * 1e6, peak_kib / 1024)
+        return elapsed_s
+
+    def check_ratios(self) -> tuple[float, float]:
+        """The times of the first pass and of a dry run, as parts of the real run's."""
+        rows = (self._folder / "export.csv").read_text()
+        (self._folder / "doubt.csv").write_text(f"{rows}P-0a;Payee;1.000\n")
+        first_s = self.time_s("@doubt.csv", code=2, submitted=0, not_submitted=self._rows)
+        dry_s = self.time_s("@export.csv", "--dry-run", new=self._rows)
+        real_s = self._rows / self.submit().rows_per_s
+        return first_s / real_s, dry_s / real_s
 
     def _audit(self, *, has_results: bool) -> None:
         with closing(sqlite3.connect(self._folder / "ledger.db")) as ledger:
@@ -125,17 +142,29 @@ async def compare_memory(*sizes: int) -> None:
         )
 
 
+async def compare_checks(rows: int, rounds: int) -> None:
+    ratios = []
+    for _ in range(rounds):
+        async with new_export(rows) as export:
+            ratios.append(await asyncio.to_thread(export.check_ratios))
+    first, dry = (spread(each, ".2f") for each in zip(*ratios, strict=True))
+    print(f"{rows:,} rows: the first pass takes {first} and a dry run {dry} of the real run's time")
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--rows", type=int, default=20_000)
     parser.add_argument("--large", type=int, default=400_000, help="the rows of the large file, for memory")
-    parser.add_argument("--only", choices=("rate", "memory"))
+    parser.add_argument("--only", choices=("rate", "memory", "check"))
+    parser.add_argument("--checked", type=int, default=100_000, help="the rows of the file for the dry run")
     arguments = parser.parse_args()
     print(machine())
-    if arguments.only != "memory":
+    if arguments.only in (None, "rate"):
         asyncio.run(compare_rates(arguments.rows, arguments.rounds))
-    if arguments.only != "rate":
+    if arguments.only in (None, "check"):
+        asyncio.run(compare_checks(arguments.checked, arguments.rounds))
+    if arguments.only in (None, "memory"):
         asyncio.run(compare_memory(arguments.rows, arguments.large))
 
 

@@ -204,7 +204,7 @@ class _CsvShape:
         own = [escaped(cell, is_name=at == id_at) for at, cell in enumerate(row)] + [""] * (width - len(row))
         beyond = [_MISSHAPEN] if 0 < len(row) < width else own[width:]
         added = (
-            escaped(operation_id, is_name=True),
+            escaped(_CONTROL.sub(" ", operation_id), is_name=True),
             status.state,
             self._inert(status.result),
             self._inert(status.error),

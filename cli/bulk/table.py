@@ -60,7 +60,7 @@ class Table:
             names.index(id_column),
             [at for at in positions.values() if at not in self._added],
             reading,
-            adds=not is_file,
+            is_pipe=not is_file,
         )
         self._declared = self._declared_kinds(reading)
         kinds = {name: kind for name in self._positions if (kind := self._kind(name, fields, target))}
@@ -129,6 +129,8 @@ class Table:
         for line, cells, width in self._shaped(rows, None if kept is None else self._layout.gaps):
             self._usual_width = self._usual_width or width
             what = problem = ""
+            if is_new:
+                self._totals.learn(cells)
             if is_new or bisect(self._unusual, line) % 2:
                 what = self._skipped_as(line, cells, is_new=is_new)
                 problem = "" if what else self._misshape(cells, width)
@@ -137,7 +139,6 @@ class Table:
             if is_new:
                 if not (what or problem):
                     self._see_cells([line], [*zip(cells)])
-                    self._totals.learn(cells)
                 if doubts := self._doubts():
                     yield line, doubts[0]
                     return

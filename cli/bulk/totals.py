@@ -2,7 +2,7 @@
 
 A total shows four signs: a word such as "Total", an id unlike the others, an empty cell where the other rows have
 none, and an amount that equals the sum of rows above or below it. Any one of them also occurs in real rows. So a row is
-only skipped if it has the word and two more signs, or has no id. With fewer it is a doubt, or else a command.
+only skipped if it has three, and its id is missing or shows one of them. With fewer it is a doubt, or else a command.
 """
 
 import re
@@ -36,10 +36,10 @@ _EDGE_ROWS, _DOUBTS_MAX = 3, 10
 
 
 class _Signs(NamedTuple):
-    label: bool
-    odd_id: bool
-    gap: bool
-    is_named: bool
+    label: bool = False
+    odd_id: bool = False
+    gap: bool = False
+    is_named: bool = False
     """Whether the id itself marks the row, so that it can be skipped."""
 
     @property
@@ -75,9 +75,9 @@ class _Group:
 
 
 class Totals:
-    def __init__(self, id_at: int, named: Sequence[int], reading: Reading, *, adds: bool) -> None:
+    def __init__(self, id_at: int, named: Sequence[int], reading: Reading, *, is_pipe: bool) -> None:
         """``named`` has the positions of the columns, and ``id_at`` that of the id."""
-        self._adds = adds
+        self._is_pipe = self._adds = is_pipe
         self._id_at, self._others, self._reading = id_at, [at for at in named if at != id_at], reading
         self._sample: Counter[tuple[bool, bool]] = Counter()
         """How many ids have a digit, and a space."""
@@ -126,39 +126,38 @@ class Totals:
         """What the row is, if it is no command. With ``is_new``, it also counts towards :meth:`doubts`."""
         if line in self._reading.skip_lines:
             return "named by --skip-line"
-        name, signs = cells[self._id_at].strip(), None
-        is_odd = (self._has_digit and not _DIGIT.search(name)) or (" " in name and not self._has_space)
-        is_usual = name and not is_odd and all(cells) and not _has_label(" ".join(cells) if is_new else name)
-        if not is_usual and line not in self._reading.keep_lines:
-            gaps = [at for at in self._filled if not cells[at].strip()]
-            if what := self._without_command(cells, name, is_odd, gaps):
-                return what
-            if name and not self._reading.allow_sums:
-                is_label = _has_label(name)
-                label = is_label or self._has_label_cell(cells)
-                is_odd |= is_label and not self._sample  # Nothing comes before it in a pipe, to compare it with.
-                signs = _Signs(label, is_odd, bool(gaps), is_label or (label and is_odd))
-        is_left_out = signs is not None and signs.is_left_out
-        if is_new:
-            if signs is not None and 0 < signs.number < 3:
-                self._suspect(line, cells, signs)
-            elif not is_left_out:
-                self._add(cells, self._sums)
-                self._rows += 1
-        return TOTAL if is_left_out else ""
+        name, signs = cells[self._id_at].strip(), _Signs()
+        if line not in self._reading.keep_lines:
+            is_odd = not name or (self._has_digit and not _DIGIT.search(name)) or (" " in name and not self._has_space)
+            gaps = sum(not cells[at].strip() for at in self._filled)
+            if not (name and self._reading.allow_sums):
+                if self._is_note(cells, name, is_odd, gaps):
+                    return NOTE
+                signs = self._signs(cells, name, is_odd, gaps)
+        if is_new and 0 < signs.number < 3:
+            self._suspect(line, cells, signs)
+        elif is_new and not signs.is_left_out:
+            self._add(cells, self._sums)
+            self._rows += 1
+        return TOTAL if signs.is_left_out else ""
 
-    def _without_command(self, cells: Sequence[str], name: str, is_odd: bool, gaps: list[int]) -> str:
-        """What a row is that has too little to be a command."""
-        has_amount = any(_DIGIT.search(cells[at]) for at in self._amounts)
-        if not name and has_amount:
-            is_bare = len(gaps) > 0 and {*self._filled} - {*self._amounts} <= {*gaps}
-            return TOTAL if is_bare or self._has_label_cell(cells) or not any(self._texts(cells)) else ""
-        is_alone = self._others and sum(bool(cells[at].strip()) for at in self._others) + bool(name) == 1
-        if name and not is_odd:
-            return NOTE if is_alone and len(gaps) > 1 and " " in name and not _DIGIT.search(name) else ""
-        if name and self._reading.allow_sums:
-            return ""
-        return NOTE if (is_alone and (gaps or not name)) or (gaps and self._amounts and not has_amount) else ""
+    def _is_note(self, cells: Sequence[str], name: str, is_odd: bool, gaps: int) -> bool:
+        """Whether the row has too little to be a command, like a footer or the title of a section."""
+        if not (gaps or not name) or any(_DIGIT.search(cells[at]) for at in self._amounts):
+            return False
+        is_alone = sum(bool(cells[at].strip()) for at in (self._id_at, *self._others)) == 1
+        if not is_odd:  # Where ids are names, a footer is only told by its many empty cells.
+            return is_alone and gaps > 1 and " " in name and not _DIGIT.search(name)
+        return is_alone or bool(gaps and self._amounts)
+
+    def _signs(self, cells: Sequence[str], name: str, is_odd: bool, gaps: int) -> _Signs:
+        is_label = _has_label(name)
+        label = is_label or self._has_label_cell(cells)
+        if not name:  # A row that lacks nothing else is refused for its id, and not skipped.
+            is_bare = self._amounts and not any(self._texts(cells))
+            return _Signs(label, True, True, True) if label or is_bare else _Signs()
+        is_odd |= is_label and self._is_pipe and not self._sample  # There is no row to compare it with yet.
+        return _Signs(label, is_odd, gaps > 0, is_label or (label and is_odd))
 
     def _texts(self, cells: Sequence[str]) -> Iterator[str]:
         return (cells[at].strip() for at in self._others if at not in self._amounts)
@@ -177,7 +176,7 @@ class Totals:
     def _suspect(self, line: int, cells: Sequence[str], signs: _Signs) -> None:
         group = self._groups.setdefault(signs, _Group())
         self._add(cells, amounts := Counter[tuple[int, str]]())
-        row = _Suspect(line, cells[self._id_at].strip(), amounts, self._sums, self._rows)
+        row = _Suspect(line, " ".join(" ".join(cells).split()), amounts, self._sums, self._rows)
         group.count += 1
         if signs.is_left_out:
             group.doubtful[line] = row.name

@@ -31,7 +31,7 @@ def read_workbook(stream: IO[bytes], sheet: str, stack: ExitStack) -> Callable[[
         from openpyxl import load_workbook
     except ImportError:
         raise CommandInvalid(
-            "reading a workbook needs openpyxl; nothing was sent", next_step="pip install 'fencepost[xlsx]'"
+            "reading a workbook needs openpyxl; nothing was sent", next_step="pip install '/path/to/fencepost[xlsx]'"
         ) from None
     try:
         if (size := sum(each.file_size for each in zipfile.ZipFile(stream).infolist())) > UNPACKED_BYTES_MAX:

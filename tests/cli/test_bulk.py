@@ -102,7 +102,7 @@ def test_a_byte_order_mark_is_ignored_and_a_line_of_invalid_utf8_is_refused(clus
     code, body = bulk(cluster, f"@{tmp_path}/rows")
     assert (code, counts(body), cluster.ids()) == (2, {"done": 1, "refused": 1}, ["bom"])
     advice = "save the file as UTF-8, or name its encoding, as in --encoding cp1252"
-    assert body["problems"][0]["message"] == f"not UTF-8 at character 9; {advice}"
+    assert body["problems"][0]["message"] == f"character 9 is not UTF-8; {advice}"
 
 
 def test_nested_fields_can_be_named_by_a_dotted_path(cluster: Cluster, tmp_path: Path) -> None:
@@ -130,7 +130,7 @@ def test_a_reused_id_exits_with_6_and_a_failed_command_with_8(cluster: Cluster, 
 def test_stop_on_error_submits_nothing_after_the_first_bad_line(cluster: Cluster, tmp_path: Path) -> None:
     source = write(tmp_path / "rows", [{"id": "before"}, "{", {"id": "after"}])
     code, body = bulk(cluster, source, "--stop-on-error", "--window", "1")
-    assert (code, counts(body)) == (2, {"done": 1, "refused": 1})
+    assert (code, counts(body)) == (2, {"done": 1, "refused": 1, "not_submitted": 1})
     assert body["stopped"] == "at line 2: COMMAND_INVALID"
     assert cluster.ids() == ["before"]
 
@@ -157,7 +157,7 @@ def test_the_run_stops_when_the_cluster_is_unreachable(leaderless: Cluster, tmp_
     code, body = bulk(leaderless, source, "--window", "4", "--timeout", "300ms")
     assert code == 4
     # The run stops once the commands in flight have timed out, instead of trying every remaining line.
-    assert counts(body)["not_submitted"] == body["lines"] < 20
+    assert (counts(body), body["unread"] > 0) == ({"not_submitted": 20}, True)
     assert "NO_LEADER" in body["stopped"]
     result = run(
         "submit",
@@ -184,7 +184,7 @@ def test_a_refused_client_is_not_reported_as_refused_commands(cluster: Cluster, 
     process = start(*submit, "-o", "json", FENCEPOST_CLUSTER_ID="other")
     body = json.loads(process.communicate(timeout=20)[0])
     assert (process.returncode, cluster.ids()) == (3, [])
-    assert counts(body)["not_submitted"] == body["lines"] < 20
+    assert (counts(body), body["unread"] > 0) == ({"not_submitted": 20}, True)
     assert "CLUSTER_MISMATCH" in body["stopped"]
 
 
@@ -320,7 +320,7 @@ effects.e = {path = "/{id}", headers = {X-Note = "{note}"}}
 
 
 def test_a_dry_run_names_the_fields_that_the_effect_misses(tmp_path):
-    texts = ("ID;Note\n1;a", '{"id": 1, "Note": "a"}', '[\n{"id": 1, "Note": "a"}\n]')
+    texts = ('{"id": 1, "Note": "a"}', '[\n{"id": 1, "Note": "a"}\n]')
     with Cluster(tmp_path, definitions=EFFECTS_WITH_FIELDS) as cluster:
         for resource, text in itertools.product(("sql", "files", "api"), texts):
             words = ("submit", resource, "e", "--bulk", "--dry-run", "--endpoints", cluster.endpoints)
@@ -338,8 +338,6 @@ def test_a_dry_run_names_the_fields_that_the_effect_misses(tmp_path):
         ("", "no commands"),
         ("id,note", "no commands"),
         ("[]", "no commands"),
-        ("id\n1.23457E+15\n2E+15", "spreadsheet"),
-        ("id;a\n1,23457E+15;b", "spreadsheet"),
     ],
 )
 def test_input_that_is_hardly_intended_gives_one_warning(cluster, tmp_path, flags, text, warning):

@@ -234,7 +234,7 @@ def written(tmp_path, statuses, encoding=""):
         results = Results(tmp_path / "results.csv", source.layout, stack)
         found = list(results.watch(source.records(Target())))
         for (line, _), status in reversed(list(zip(found, statuses, strict=True))):
-            results.add(LineOutcome(line, status.state, Fate.DONE, None, status))
+            results.add(LineOutcome(line, status.error, Fate.DONE, None, status))
         results.write(reads_rest=True)
     return tmp_path / "results.csv"
 
@@ -246,7 +246,7 @@ def test_nothing_that_is_added_can_become_a_formula(tmp_path, delimiter):
         for sign in "=+-@\uff1d"
         for before in ("", " ", "\t", "\r\n", '"', "a,", 'a,"', "a;", "a|", "a\t", "a\n")
     ]
-    found = rows_of(written(tmp_path, [Status(text, text, text) for text in texts]), delimiter=delimiter)
+    found = rows_of(written(tmp_path, [Status("failed", text, text) for text in texts]), delimiter=delimiter)
     assert len(found) == 1 + len(texts)
     formulas = {cell for row in found for cell in row if cell.startswith(tuple("=+-@\uff1d\t\r"))}
     assert formulas == set()
@@ -301,7 +301,7 @@ def test_rows_are_sorted_and_a_long_result_is_cut(tmp_path):
         written(tmp_path, [Status("succeeded", "-5"), *[Status("succeeded", "7" * 40_000)] * 20]), delimiter=";"
     )
     assert [row[0] for row in found[1:]] == list(map(str, range(21)))
-    assert (found[1][4], found[2][4]) == ("-5", "7" * CELL_CHARACTERS_MAX + "...")
+    assert (found[1][4], found[2][4]) == ("-5", "'" + "7" * CELL_CHARACTERS_MAX + "...")
 
 
 @pytest.mark.parametrize(

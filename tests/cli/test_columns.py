@@ -96,6 +96,10 @@ def test_a_column_that_the_effect_does_not_read_needs_no_option_but_keeps_its_di
     assert "lost its last digits" in read("id;v;w\nr1;1;4E+15\n", {"v": "number"}).doubts[2]
 
 
+def test_an_id_that_a_spreadsheet_has_rounded_is_refused():
+    assert "lost its last digits" in read("id;a\n1,23457E+15;b\n").doubts[2]
+
+
 def test_the_last_row_of_a_long_file_settles_the_first():
     assert column("1.250|" + "900|" * 2000 + "7,5", "number").column("v")[0] == "1250"
 

@@ -155,8 +155,8 @@ class Case:
         earlier = [each for each in self.lines[-6:] if isinstance(each, dict) and each["id"]]
         kind = chance.choices(("new", "used", "earlier", "malformed"), (4, 6, 4 * bool(earlier), 1))[0]
         if kind == "malformed":
-            texts = ("x;y", "v;w;x;y;z") if self._is_csv else ('{"id": ', "[1]", '{"id": true}')
-            return chance.choice((*texts, self._row(""), self._row(self._prefix + "x" * 300)))
+            texts = ("x1;y", "v1;w;x;y;z") if self._is_csv else ('{"id": ', "[1]", '{"id": true}')
+            return chance.choice((*texts, self._row("", note="no id"), self._row(self._prefix + "x" * 300)))
         if kind == "new":
             row = self._row(f"{self._prefix}new-{len(self.lines)}")
         elif kind == "used":
@@ -221,6 +221,8 @@ class Case:
             if said == "valid":
                 kind = "replayed" if name in created else "new" if name == line["id"] else "replacing"
                 created.add(name)
+            elif said == "repeated":
+                kind = "replayed"
             elif not said.isupper():
                 assert said == ("replaced" if before[name].replaced_by else before[name].state), line
                 kind = "replayed"

@@ -43,6 +43,7 @@ def test_a_total_or_a_note_is_skipped_below_or_above_its_rows(row, is_above):
         ORDERS + "Average,,610.13,\n",
         ORDERS + "o-3,Total,1220.25,\n",
         ORDERS + "Total,Cy,5,\n",
+        "id,amount\no-1,1\no-2,2\n,5\n",
         GERMAN + "Alles zusammen;EUR;1 220,26\n",
         "id\tamount\nann\t1\nbob\t2\nSous-total\t3\n",
     ],
@@ -116,5 +117,5 @@ def test_skipped_rows_are_named_and_fail_nothing(cluster, tmp_path):
 
 def test_allow_sums_submits_a_total(cluster):
     words = ("submit", "ledger", "credit", "--bulk", "-", "--endpoints", cluster.endpoints, "--allow-sums")
-    code, body = run_json(*words, input=ORDERS + "Total,,1220.25,\n")
+    code, body = run_json(*words, input=ORDERS.replace("o-", "p-") + "Total,,1220.25,\n")
     assert (code, body["done"], "Total" in cluster.ids()) == (0, 3, True)

@@ -105,13 +105,15 @@ KINDS: dict[str, tuple[str, str]] = {
     "BulkSummary": (
         "`submit --bulk`",
         "`lines`, `submitted`, a count per outcome, `conflicts`, `resumed`, `replaced`, `failed_earlier`, "
+        "`repeated`, `skipped`, `skipped_rows`, `sums` (by field: `all`, `accepted`), `formatted_numbers` and "
+        "`ambiguous_dates` (the columns that are not plain), "
         "`stopped`, `interrupted`, `unread`, `problems`, `reroutes` (switches between nodes), "
         "`longest_reroute_s`",
     ),
     "BulkCheck": (
         "`submit --bulk --dry-run`",
         "`lines`, `valid`, `repeated`, `refused`, `conflicts`, `new`, `replayed`, `replaced`, `failed_earlier`, "
-        "`in_doubt`, `unchecked`, `stopped`, `problems`",
+        "`in_doubt`, `unchecked`, `skipped`, `skipped_rows`, `sums`, `stopped`, `problems`",
     ),
     "RequestProgress": ("`command cancel` and its like with a selection, stderr", "`ended`, `total`"),
     "BulkProgress": ("`submit --bulk`, stderr", "`ended`, `total`, a count per outcome"),
@@ -497,10 +499,12 @@ LIMITS = {
         ("client.endpoints:ENDPOINTS_MAX", "Endpoints per client", ""),
         ("sources.guards.scripts:IDLE_TIMEOUT_S", "Idle time in a guarded PostgreSQL transaction", "Session ended"),
         ("cli.input_files:RECORD_CHARACTERS_MAX", "Characters in an input record", "Refused"),
+        ("cli.bulk.formats:HEADER_CHARACTERS_MAX", "Characters in a CSV header", "Refused"),
+        ("cli.bulk.workbook:UNPACKED_BYTES_MAX", "Unpacked size of a workbook", "Refused"),
         ("outbox.dispatch.choosing.queue:BLOCKED_LANES_SHOWN", "Blocked lanes listed per resource", "Only counted"),
         ("outbox.state.replacement:REPLACEMENTS_MAX", "Replacements in a row for one id", "Refused"),
         ("cli.bulk.results:CELL_CHARACTERS_MAX", "Characters of a result or error in a CSV results file", "Cut"),
-        ("cli.bulk.summary:PROBLEMS_MAX", "Problems listed in a bulk summary", "Only counted"),
+        ("cli.bulk.summary:PROBLEMS_MAX", "Problems, or skipped rows, listed in a bulk summary", "Only counted"),
         ("testing.checkers.history_file:PROBLEMS_SHOWN", "Problems listed per history file", ""),
     ],
 }

@@ -74,7 +74,7 @@ def test_cancelling_a_file_is_compared_with_submitting_it() -> None:
 
 
 def test_a_run_with_a_results_file_is_compared_with_one_without() -> None:
-    text = run("benchmarks.bulk_results", "--rounds", "1", "--rows", "50", "--large", "100")
+    text = run("benchmarks.bulk_results", "--rounds", "1", "--rows", "50", "--large", "100", "--checked", "50")
     assert (text.count("x the rate"), text.count("MiB with --results")) == (1, 2)
 
 
