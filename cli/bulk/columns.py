@@ -41,7 +41,7 @@ class Typed:
         self._settled_by = f"{self._option} {self.declared}"
         self._differences: dict[tuple[str, str], tuple[int, str]] = {}
         """For each pair of formats, the first cell that they read differently."""
-        self._currency = ""
+        self._currency, self._has_exact = "", False
         self._misfit: Doubt | None = None
         self.formatted: tuple[int, str] | None = None
         """The first cell that may not be sent as it is."""
@@ -70,6 +70,11 @@ class Typed:
             if not self._misfit and (self._is_strict or _DIGIT.search(cell)):
                 self._refuse(line, cell, f"which cannot be read as a {'date' if self.kind == 'date' else 'number'}")
             return -1
+        self._has_exact |= isinstance(cell, Exact)
+        if self.kind != "date" and (currency := cell.currency if isinstance(cell, Exact) else currency_of(cell)):
+            self._currency = self._currency or currency
+            if currency != self._currency:
+                self._refuse(line, cell, f"in {currency}, but an earlier amount is in {self._currency}")
         formats = self._formats
         fitting = [each for each in formats if each in readings]
         if not fitting or any(readings[each] != cell for each in fitting):
@@ -85,15 +90,10 @@ class Typed:
         for pair in combinations(fitting, 2):
             if readings[pair[0]] != readings[pair[1]]:
                 self._differences.setdefault(pair, (line, cell))
-        if self.kind != "date" and (currency := currency_of(cell)):
-            self._currency = self._currency or currency
-            if currency != self._currency:
-                self._refuse(line, cell, f"but an earlier amount is in {self._currency}")
 
     def _refuse(self, line: int, cell: str, why: str) -> None:
-        self._misfit = self._misfit or self._doubt(
-            line, cell, f"{why}; correct it, or pass {column_option(self.name, 'text')} to send the column as it is"
-        )
+        advice = f"correct it, or pass --skip-line {line} to leave its row out"
+        self._misfit = self._misfit or self._doubt(line, cell, f"{why}; {advice}")
 
     def _doubt(self, line: int, cell: str, why: str) -> Doubt:
         return Doubt(f"{shown(self.name)} is {shown(cell)}, {why}", line=line)
@@ -107,9 +107,19 @@ class Typed:
         return line, cell, [(self._readings(cell)[each], f"{self._option} {each}") for each in self._formats]
 
     def doubt(self) -> Doubt | None:
+        if self._has_exact and self.formatted:
+            # A spreadsheet that opens another country's CSV converts the cells that it can, and gets them wrong.
+            why = f"which is text, while other cells are {self.kind}s that the spreadsheet may have misread"
+            return self._doubt(
+                *self.formatted, f"{why}; check them and enter this one again, or submit the original CSV"
+            )
         if self._misfit or not (found := self.choices()):
             return self._misfit
         return self._doubt(*found[:2], f"which has several readings: {_advice(found[2])}")
+
+    def any_value(self, cell: str) -> str:
+        readings = self._readings(cell)
+        return readings.get(self._formats[0]) or next(iter(readings.values()))
 
     def value(self, cell: str) -> str:
         """The cell in plain form. Raises :class:`Doubt` if the input has changed since its cells were seen."""
@@ -141,10 +151,12 @@ class Untyped:
         if (typed := self.likely) is None or typed.formatted is None:
             return None
         if typed.declared:
-            return typed.doubt()
+            if doubt := typed.doubt():
+                doubt.message += f", or {column_option(self.name, 'text')} if the column is text"
+            return doubt
         line, cell, choices = typed.choices() or (*typed.formatted, [])
         option = column_option(self.name, typed.kind)
-        choices = [(value, f"{option} {more}") for value, more in choices] or [(typed.value(cell), option)]
+        choices = [(value, f"{option} {more}") for value, more in choices] or [(typed.any_value(cell), option)]
         advice = _advice([*choices, ("this text", column_option(self.name, "text"))])
         return Doubt(f"{shown(self.name)} is {shown(cell)}, and {self._why}: {advice}", line=line)
 
@@ -167,7 +179,10 @@ def _patterns(cells: Sequence[str]) -> list[str]:
     if len(patterns) != len(cells):
         return list(cells)
     if Exact in {*map(type, cells)}:  # Text with the same characters may have other readings.
-        return [each + "\0" * (type(cell) is Exact) for cell, each in zip(cells, patterns, strict=True)]
+        return [
+            f"{each}\0{cell.currency}" if type(cell) is Exact else each
+            for cell, each in zip(cells, patterns, strict=True)
+        ]
     return patterns
 
 

@@ -32,8 +32,9 @@ _NOT_DIGITS = re.compile(r"\D")
 
 
 class Exact(str):
-    """A workbook's number, in plain form. It needs no format."""
+    """A workbook's number or date, in plain form. It needs no format."""
 
+    currency = ""
     shown = ""
     """What the sheet displays, if that is rounded."""
 

@@ -36,6 +36,7 @@ class Reader:
         self._has_told_of: set[str] = set()
         self.count = 0
         """How many lines have been read, without the skipped ones."""
+        self.last_line = 0
 
     async def doubts(self, target: Target) -> list[Refusal]:
         """Survey a file. Nothing may be sent if this finds anything."""
@@ -55,6 +56,7 @@ class Reader:
                     if isinstance(row, Row):
                         self._check_spaces(row)
             self.count += len(rows)
+            self.last_line = batch[-1][0] if batch else self.last_line
             yield rows
         self._check.end()
         if not self.count:

@@ -137,14 +137,15 @@ class Results:
             self._failure = OSError(f"its temporary copy failed: {error}")
         self._formatted, self._formatted_bytes = [], 0
 
-    def write(self, *, reads_rest: bool) -> None:
-        """Write the file. ``reads_rest`` adds the rows that the run did not get to. Raises :class:`StorageError`."""
-        if reads_rest:
+    def write(self, last_line: int | None = None) -> None:
+        """Write the file, with the rows up to ``last_line``, or else all. Raises :class:`StorageError`."""
+        if last_line is None:
             with self._reading:
                 while record := self._read():
                     self.add_unsent(record[0])
         for line in list(self._open):
-            self.add_unsent(line)
+            if last_line is None or line <= last_line:
+                self.add_unsent(line)
         self._store()
         try:
             if self._failure is not None:

@@ -157,7 +157,7 @@ class _Bulk:
         fates, is_dry = self.summary.fates, self._options["dry_run"]
         has_outcomes = not is_dry and fates.total() > fates[Fate.REFUSED] + fates[Fate.NOT_SUBMITTED]
         if has_outcomes or (self._has_begun and not self._results.is_earlier):
-            self._results.write(reads_rest=self._source.is_file)
+            self._results.write(None if self._source.is_file else self._reader.last_line)
         elif self._results.is_earlier:
             why = "this is a dry run" if is_dry else "this run has no outcome for any row"
             self._warn(f"--results {self._options['results']} is from an earlier run, and is kept because {why}")

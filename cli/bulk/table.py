@@ -43,7 +43,7 @@ class Table:
     def __init__(
         self, header: Header, fields: Fields, reading: Reading, target: Target, layout: Layout, *, is_file: bool
     ) -> None:
-        self._header, self._layout, self._line = header, layout, header.line
+        self._header, self._layout, self._reading, self._line = header, layout, reading, header.line
         id_column = fields.column(fields.operation_id)
         named = {*map(fields.column, (fields.lane, fields.payload, *fields.metadata)), *fields.columns.values()}
         self._names = names = header.names(id_column, named, {*target.required} - fields.columns.keys())
@@ -75,6 +75,7 @@ class Table:
                 self._columns.append((at, Untyped(names[at], reading, unknown or "the effect does not give its type")))
             elif kind != "text":
                 self._columns.append((at, Typed(names[at], kind, reading, is_strict=at in self._declared)))
+        self._check_formats_apply(set(kinds.values()))
         self._faults: dict[int, Doubt] = {}
         """The first damaged cell of each column."""
         self._is_file = is_file
@@ -94,6 +95,15 @@ class Table:
             raise Doubt(f"the header has no {name!r}, which --column names; {hint}")
         return {known[name]: kind for name, kind in reading.kinds.items()}
 
+    def _check_formats_apply(self, kinds: set[FieldKind]) -> None:
+        for option, value, applies_to in (
+            ("--decimal-mark", self._reading.decimal_mark, ("number", "integer", "unknown")),
+            ("--date-order", self._reading.date_order, ("date", "unknown")),
+        ):
+            if value and kinds.isdisjoint(applies_to):
+                advice = f"name one with {column_option('NAME', applies_to[0])}, or leave the option out"
+                raise Doubt(f"{option} applies to no column, because the effect takes no {applies_to[0]}; {advice}")
+
     def _kind(self, name: str, fields: Fields, target: Target) -> FieldKind | None:
         if name == fields.operation_id:
             return "text"
@@ -108,7 +118,7 @@ class Table:
         try:
             for batch in _batches(self._shaped(read())):
                 if not self._usual_width:
-                    self._usual_width = Counter(width for _, _, width in batch).most_common(1)[0][0]
+                    self._note_usual_width(Counter(width for _, _, width in batch).most_common(1)[0][0])
                     for _, cells, _ in batch:
                         self._totals.learn(cells)
                 self._see(batch)
@@ -127,7 +137,8 @@ class Table:
         is_new, kept = not self._is_file, self._layout.rows
         columns = self._columns if is_new else [(at, each) for at, each in self._columns if _converts(each)]
         for line, cells, width in self._shaped(rows, None if kept is None else self._layout.gaps):
-            self._usual_width = self._usual_width or width
+            if not self._usual_width:
+                self._note_usual_width(width)
             what = problem = ""
             if is_new:
                 self._totals.learn(cells)
@@ -179,6 +190,10 @@ class Table:
                 cells += [""] * (named - width)
             yield line, list(map(unescaped, cells)) if self._is_results_file else cells, width
 
+    def _note_usual_width(self, width: int) -> None:
+        """A comma in every amount makes all rows wider than the header, and their last cell may well be empty."""
+        self._usual_width = min(width, len(self._names)) if self._layout.delimiter == "," else width
+
     def _misshape(self, cells: list[str], width: int) -> str:
         """A row that is wider than the others may have a separator in a value, even if its last cell is empty."""
         named = self._named_width
@@ -197,7 +212,7 @@ class Table:
         return cells[self._names.index(STATE_COLUMN)].strip()
 
     def _skipped_as(self, line: int, cells: list[str], *, is_new: bool) -> str:
-        if self._is_results_file and self._state(cells) == SKIPPED:
+        if self._is_results_file and self._state(cells) == SKIPPED and line not in self._reading.keep_lines:
             return f"marked in {STATE_COLUMN}"
         return self._totals.skipped_as(line, cells, is_new=is_new)
 
@@ -238,7 +253,8 @@ class Table:
         elif at not in self._used or declared == "text":
             return None
         elif is_error_value(cell):
-            why = f"which is a spreadsheet's error; correct the cell, or {as_it_is} to send it"
+            is_text = not any(at == each for each, _ in self._columns)
+            why = "which is a spreadsheet's error; correct the cell" + f", or {as_it_is} to send it" * is_text
         elif is_escaped(cell) and not self._is_results_file:
             why = f"as in a results file: for {cell[1:]}, remove the apostrophe; for this text, {as_it_is}"
         else:

@@ -41,6 +41,8 @@ class _Signs(NamedTuple):
     gap: bool = False
     is_named: bool = False
     """Whether the id itself marks the row, so that it can be skipped."""
+    is_doubtful: bool = False
+    """Whether the row is a doubt whatever its amount, unless many are like it. A total may be stale or filtered."""
 
     @property
     def number(self) -> int:
@@ -104,9 +106,14 @@ class Totals:
                 self._empty[*form, at] += 1
             else:
                 self._numbers[at] += 1 if number_readings(cells[at]) else -1
-        usual, count = max(self._sample.items(), key=lambda each: (each[1], each[0][0], not each[0][1]))
-        self._has_digit, self._has_space = usual
-        self._filled = [at for at in self._others if self._empty[*usual, at] <= (count > 3)]
+        # In a short file, the rows of a footer may outnumber the commands. But they have more empty cells.
+        filled = {
+            each: [at for at in self._others if self._empty[*each, at] <= (count > 3)]
+            for each, count in self._sample.items()
+            if 5 * count >= self._sample.total()
+        }
+        usual = max(filled, key=lambda each: (len(filled[each]), self._sample[each], each[0], not each[1]))
+        (self._has_digit, self._has_space), self._filled = usual, filled[usual]
         self._amounts = [at for at in self._others if self._numbers[at] > 0]
 
     def are_usual(self, lines: Sequence[int], columns: Sequence[Sequence[str]], text: str) -> bool:
@@ -134,7 +141,7 @@ class Totals:
                 if self._is_note(cells, name, is_odd, gaps):
                     return NOTE
                 signs = self._signs(cells, name, is_odd, gaps)
-        if is_new and 0 < signs.number < 3:
+        if is_new and signs.number and not (signs.is_left_out and signs.number == 3):
             self._suspect(line, cells, signs)
         elif is_new and not signs.is_left_out:
             self._add(cells, self._sums)
@@ -152,19 +159,20 @@ class Totals:
 
     def _signs(self, cells: Sequence[str], name: str, is_odd: bool, gaps: int) -> _Signs:
         is_label = _has_label(name)
-        label = is_label or self._has_label_cell(cells)
+        texts = [*filter(None, self._texts(cells))]
+        # A payee's name or a remark may contain the word too. Only a cell without any other word is a label.
+        mentions = [each for each in texts if _has_label(each)]
+        labels = [each for each in mentions if _LABEL_WORDS.issuperset(_words(each))]
+        label, is_bare = is_label or bool(labels), len(texts) == len(labels)
         if not name:  # A row that lacks nothing else is refused for its id, and not skipped.
-            is_bare = self._amounts and not any(self._texts(cells))
-            return _Signs(label, True, True, True) if label or is_bare else _Signs()
+            return _Signs(label, True, True, True) if label or (is_bare and self._amounts) else _Signs()
         is_odd |= is_label and self._is_pipe and not self._sample  # There is no row to compare it with yet.
-        return _Signs(label, is_odd, gaps > 0, is_label or (label and is_odd))
+        if is_label or (label and is_odd):  # With a payee, it takes the right amount too to skip the row.
+            return _Signs(True, is_odd, gaps > 0 and (is_bare or not is_odd), True)
+        return _Signs(label or bool(mentions), is_odd, gaps > 0, False, label or (is_odd and gaps > 0))
 
     def _texts(self, cells: Sequence[str]) -> Iterator[str]:
         return (cells[at].strip() for at in self._others if at not in self._amounts)
-
-    def _has_label_cell(self, cells: Sequence[str]) -> bool:
-        """A payee's name or a remark may contain the word too, so the cell must have no other."""
-        return any(_has_label(cell) and _LABEL_WORDS.issuperset(_words(cell)) for cell in self._texts(cells))
 
     def _add(self, cells: Sequence[str], sums: Counter[tuple[int, str]]) -> None:
         for at in self._amounts if self._adds else ():
@@ -189,16 +197,18 @@ class Totals:
             self._rows += 1
         row.sums, row.rows = self._sums.copy(), self._rows
         group.last.append(row)
-        if len(group.first) < _EDGE_ROWS:
+        if len(group.first) < _DOUBTS_MAX:
             group.first.append(row)
 
     def _compare(self, signs: _Signs, row: _Suspect, since: _Suspect | None = None, *, includes: bool = False) -> None:
         """Note whether ``row`` has the sum of the rows so far, or of those after ``since``. Sums may be rounded."""
         rows = self._rows - (since.rows if since else 0) - includes
-        if row.adds_up or rows < (1 if signs.number > 1 else 2):
+        if row.adds_up or rows < (1 if signs.is_left_out else 2):
             return
-        sums = ((amount, self._sums[key] - (since.sums[key] if since else 0)) for key, amount in row.amounts.items())
-        if any(amount and abs(total - amount * (1 + includes)) < 0.011 for amount, total in sums):
+        sums = {key: self._sums[key] - (since.sums[key] if since else 0) for key in row.amounts}
+        equal = {key[0] for key, each in row.amounts.items() if each and abs(sums[key] - each * (1 + includes)) < 0.011}
+        # An empty cell alone says so little that one matching column, such as a quantity, is not enough.
+        if equal and (signs.label or signs.odd_id or equal == {at for at, _ in row.amounts}):
             row.adds_up, group = True, self._groups[signs]
             group.adding_up += 1
             if signs.is_left_out:
@@ -215,7 +225,7 @@ class Totals:
 
     def doubts(self) -> Iterator[Doubt]:
         for signs, group in self._groups.items():
-            if not signs.is_left_out and signs.odd_id and signs.gap and group.count < _EDGE_ROWS:
+            if signs.is_doubtful and group.count <= _DOUBTS_MAX:
                 rows = {row.line: row.name for row in group.first}
             else:  # Among many rows of one kind, some equal a sum by chance.
                 rows = group.doubtful if signs.is_left_out or 2 * group.adding_up >= group.count else {}

@@ -16,12 +16,13 @@ from typing import IO, Any
 
 from ...base.errors import CommandInvalid
 from .layout import TextRow
-from .numbers import Exact
+from .numbers import Exact, currency_of
 
 UNPACKED_BYTES_MAX = 256 << 20
 DIGITS_MAX = 15
 """A spreadsheet keeps so many digits of a number. Any further ones are noise, or zeros in place of what was typed."""
 
+_TOKENS = re.compile(r'"[^"]*"|\\.|.')
 _LITERALS = re.compile(r'"[^"]*"|\[[^]]*]|[\\_*].')
 
 
@@ -80,22 +81,47 @@ def _text(cell: Any) -> str:
         return _number(value, cell.number_format)
     if isinstance(value, datetime) and value.time() == time() and "h" not in cell.number_format.lower():
         value = value.date()
-    return value.isoformat() if isinstance(value, date | time) else str(value).upper()
+    return Exact(value.isoformat()) if isinstance(value, date | time) else str(value).upper()
 
 
 def _number(value: float, pattern: str) -> str:
     if not abs(value) < 10**DIGITS_MAX:
         return f"{value:.5E}"  # A CSV file would have this, and it is refused in the same way.
     number = Decimal(f"{value:.{DIGITS_MAX}g}")
+    if number >= 0 and number == int(number) and (mask := _mask(pattern)):
+        digits = str(int(number)).zfill(len(mask) - 1)
+        extra = len(digits) - len(mask) + 2  # The first place takes the digits that the mask has no room for.
+        return "".join(map(str.__add__, mask, (digits[:extra], *digits[extra:], "")))
     width, places_min, places_max = _digits_shown(pattern)
     whole, _, fraction = f"{number.copy_abs():f}".partition(".")
     text = Exact(f"{'-' * (number < 0)}{whole.zfill(width)}.{fraction.ljust(places_min, '0')}".rstrip("."))
+    if currency := _currency(pattern):
+        text.currency = currency
     if places_max is not None and len(fraction) > places_max:
         shown = number.quantize(Decimal(1).scaleb(-places_max), ROUND_HALF_UP)
         if abs(shown - number) < Decimal("1e-9"):  # A difference of amounts keeps some noise, such as 1000.1 - 1000.
             return _number(float(shown), pattern)
         text.shown = f"{shown:f}"
     return text
+
+
+@lru_cache(maxsize=256)
+def _currency(pattern: str) -> str:
+    return currency_of(pattern.replace("[$", "["))  # That dollar only introduces a currency or a locale.
+
+
+@lru_cache(maxsize=256)
+def _mask(pattern: str) -> list[str]:
+    """For the format of a reference, such as ``"INV-"0000`` or ``00-00-00``, the texts around its digits."""
+    texts = [""]
+    for token in _TOKENS.findall(pattern):
+        if token == "0":
+            texts.append("")
+        elif token[0] in '"\\-( )':
+            texts[-1] += token[1:] if token[0] == "\\" else token.strip('"')
+        else:
+            return []
+    return texts if any(map(str.strip, texts[:-1])) and not _currency(pattern) else []
 
 
 @lru_cache(maxsize=256)

@@ -25,7 +25,7 @@ from fencepost.cli.bulk.target import Target
 
 from .bulk_helpers import PAYOUTS, bulk, counts, write
 from .nodes import Cluster
-from .running import run, start
+from .running import run, run_json, start
 
 
 @pytest.fixture(scope="module")
@@ -226,6 +226,13 @@ def test_an_interrupted_run_says_so_and_accounts_for_every_row(cluster, tmp_path
     assert [row[3] for row in found] == ["succeeded", "succeeded", "unknown", *["not submitted"] * 2997]
 
 
+def test_the_summary_of_a_stopped_pipe_counts_the_rows_of_its_results(payouts, tmp_path):
+    text = "id,payee,cents\nshort-1\n" + "".join(f"piped-{number},a,1\n" for number in range(2500))
+    words = ("--stop-on-error", "--results", str(tmp_path / "out"), "--endpoints", payouts.endpoints)
+    _, body = run_json("submit", "ledger", "credit", "--bulk", "-", *words, input=text)
+    assert [row[4] for row in rows_of(tmp_path / "out")[1:]] == ["refused", *["not submitted"] * body["not_submitted"]]
+
+
 def written(tmp_path, statuses, encoding=""):
     """The results file for rows that end in reverse order."""
     text = "id;a\n" + "".join(f"{number};=1\n" for number in range(len(statuses)))
@@ -235,7 +242,7 @@ def written(tmp_path, statuses, encoding=""):
         found = list(results.watch(source.records(Target())))
         for (line, _), status in reversed(list(zip(found, statuses, strict=True))):
             results.add(LineOutcome(line, status.error, Fate.DONE, None, status))
-        results.write(reads_rest=True)
+        results.write()
     return tmp_path / "results.csv"
 
 

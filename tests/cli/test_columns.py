@@ -60,6 +60,8 @@ def test_a_column_with_one_reading_gives_plain_values(kind, cells, values):
         *(("date", each, 2, "cannot be read as a date") for each in ("46391", "31.02.2027", "4. März 2027", "4/13/75")),
         (None, "7|1.250,00", 3, "for 1250.00, pass --column v=number; for this text, pass --column v=text"),
         (None, "1.250", 2, "for 1250, pass --column v=number --decimal-mark comma; for this text"),
+        (None, "12.50|12,50", 3, "for 12.50, pass --column v=number; for this text"),
+        ("number", "1.250|ca. 300", 3, "correct it, or pass --skip-line 3 to leave its row out"),
         (None, "25.03.2027", 2, "for 2027-03-25, pass --column v=date; for this text"),
         *((kind, "1|4.00123E+15", 3, "lost its last digits") for kind in ("text", "number", None)),
         ("text", "4,00123E+15", 2, "lost its last digits"),
@@ -81,6 +83,10 @@ def test_a_declared_format_decides_and_is_strict(kind):
     assert "format of --decimal-mark comma" in column("900|12.5", kind, decimal_mark="comma").doubts[3]
     assert column("04/01/2027", kind and "date", date_order="mdy").column("v") == ["2027-04-01"]
     assert "format of --date-order mdy" in column("25/01/2027", kind and "date", date_order="mdy").doubts[2]
+
+
+def test_a_format_that_applies_to_no_column_is_refused():
+    assert "name one with --column NAME=date" in column("04.01.2027", "text", date_order="dmy").doubts[0]
 
 
 def test_a_declared_type_overrides_the_effect():

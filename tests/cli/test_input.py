@@ -115,13 +115,18 @@ def test_a_header_in_another_letter_case_is_read_as_the_options_spell_it(text, r
     [
         'id,"Payee\r\n Name"\r\n1,a\r\n',
         "id,Payee Name,\n1,a\n",
-        "id,Payee Name\n1,a,\n",
+        "id;Payee Name\n1;a;\n",
         ",id,,payee name,,\n,1,,a,,\n",
         '[Draft] "Payouts"\n"May,\nJune";\n\nid;Payee Name\n1;a\n',
     ],
 )
 def test_a_header_is_a_whole_record_whose_empty_columns_do_not_count(text):
     assert reading.read(text, {"Payee Name": "text"}).rows == [{"id": "1", "Payee Name": "a"}]
+
+
+def test_rows_that_all_have_a_comma_in_their_amount_are_refused():
+    found = reading.read("id,amount,note\n1,1,250.00,\n2,2,400.00,\n")
+    assert found.rows == ["the CSV row has 4 fields and the header 3"] * 2
 
 
 def test_a_row_with_a_separator_in_a_value_is_refused_although_its_last_cell_is_empty():

@@ -43,6 +43,9 @@ def test_a_total_or_a_note_is_skipped_below_or_above_its_rows(row, is_above):
         ORDERS + "Average,,610.13,\n",
         ORDERS + "o-3,Total,1220.25,\n",
         ORDERS + "Total,Cy,5,\n",
+        ORDERS + "o-3,Total,999,\n",
+        ORDERS + "o-3,Total January,1220.25,\n",
+        "id,payee,amount,note\no-1,a,1,rent\no-2,b,2,fee\nLump sum 3,Cy,5000,\n",
         "id,amount\no-1,1\no-2,2\n,5\n",
         GERMAN + "Alles zusammen;EUR;1 220,26\n",
         "id\tamount\nann\t1\nbob\t2\nSous-total\t3\n",
@@ -60,7 +63,8 @@ def test_a_row_that_may_be_a_total_stops_the_run_until_an_option_decides(text):
         ORDERS + "o-3,,1220.25,\n",
         ORDERS + "total-3,,5,\n",
         ORDERS + "last,Cy,5,\n",
-        ORDERS + "o-3,Total Energies,1220.25,the total due\n",
+        ORDERS + "o-3,Total Energies,12,the total due\n",
+        "id,amount,count,note\n1,10,1,x\n2,25,1,y\n3,70,2,\n4,33,5,z\n",
         "id,note\nanna,welcome\nben,welcome\nsuma,welcome\ncarl,\n",
         "id,amount\nanna,5\nben,7\nsuma,3\n",
         "id,amount\nanna,5\nsuma,5\nben,5\n",
@@ -89,6 +93,10 @@ def test_a_total_is_found_far_below_the_rows_that_show_what_is_usual():
     rows = "".join(f"o-{number},{number}\n" for number in range(1500))
     found = read(f"id,amount\n{rows}Total,{sum(range(1500))}\n", KINDS)
     assert (len(found.rows), found.skipped) == (1500, [1502])
+
+
+def test_each_row_of_a_footer_with_amounts_is_a_doubt():
+    assert list(read(ORDERS + "Net,,1220.25,\nVAT,,244.05,\nGross,,1464.30,\n", KINDS).doubts) == [4, 5, 6]
 
 
 def test_a_row_that_only_lacks_its_id_is_not_skipped():

@@ -30,6 +30,10 @@ def cell(value, pattern=None, kind="number", **options):
         (0.125, "0.0%", "0.125"),
         (1e-7, None, "0.0000001"),
         (123, "000000", "000123"),
+        (1, '"INV-"0000', "INV-0001"),
+        (12345, '"INV-"0000', "INV-12345"),
+        (12345, "00\\-00-00", "01-23-45"),
+        (12, '"$"00', "12"),
         (999_999_999_999_999, None, "999999999999999"),
         (date(2027, 1, 4), "d/m/yy", "2027-01-04"),
         (datetime(2027, 1, 4, 8, 30), None, "2027-01-04T08:30:00"),
@@ -41,9 +45,17 @@ def test_a_cell_is_sent_as_the_sheet_shows_its_value(value, pattern, sent):
         assert cell(value, pattern, kind).column("v") == [sent]
 
 
-def test_only_the_text_cells_of_a_column_have_a_format():
-    data = workbook([["id", "v"], ["r1", 1.125], ["r2", "1.125"], ["r3", "7,5"]])
-    assert read(data, {"v": "number"}).column("v") == ["1.125", "1125", "7.5"]
+@pytest.mark.parametrize(
+    ("kind", "cells"), [("number", (1.25, "2.400,50")), ("date", (date(2027, 4, 1), "25/03/2027"))]
+)
+def test_a_column_that_a_spreadsheet_has_converted_only_in_part_is_a_doubt(kind, cells):
+    data = workbook([["id", "v"], *enumerate(cells)])
+    assert "the spreadsheet may have misread" in read(data, {"v": kind}).doubts[3]
+
+
+def test_amounts_in_two_currencies_are_a_doubt():
+    data = workbook([["id", "v"], [1, 5], [2, 5]], {"B2": '"$"0.00', "B3": "0.00 [$€-407]"})
+    assert "in €, but an earlier amount is in $" in read(data, {"v": "number"}).doubts[3]
 
 
 def test_a_number_with_more_digits_than_a_spreadsheet_keeps_is_refused():
