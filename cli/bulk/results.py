@@ -12,6 +12,7 @@ import tempfile
 import threading
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
+from functools import lru_cache
 from pathlib import Path
 from typing import IO
 
@@ -192,6 +193,7 @@ class _CsvShape:
 
     def __init__(self, layout: Layout) -> None:
         self._layout = layout
+        self._cached_inert = lru_cache(maxsize=16)(self._inert)  # Most rows have the same result, and no error.
 
     def head(self) -> str:
         *above, (_, header) = self._layout.head
@@ -207,8 +209,8 @@ class _CsvShape:
         added = (
             escaped(_CONTROL.sub(" ", operation_id), is_name=True),
             status.state,
-            self._inert(status.result),
-            self._inert(status.error),
+            self._cached_inert(status.result),
+            self._cached_inert(status.error),
         )
         return self._joined((*own[:width], *added, *beyond))
 
