@@ -7,6 +7,7 @@ from collections.abc import Callable
 import msgspec
 
 from ...base.errors import FenceError, FencepostError, ResourceUnavailable
+from ...base.field_kinds import unknown_kinds
 from ...base.forks import reset_signals_in_children
 from ...base.logs import get_logger
 from ...outbox.capabilities import Occupied
@@ -127,7 +128,11 @@ class CallHandler:
         if call.action == "describe":
             effects = {} if runner is None else runner.effects
             described = {
-                name: EffectDescription(protocol.seconds_of(each.timeout_ns), each._shapes(), each._field_kinds())
+                name: EffectDescription(
+                    protocol.seconds_of(each.timeout_ns),
+                    each._shapes(),
+                    {} if (kinds := each._field_kinds()) == unknown_kinds() else kinds,
+                )
                 for name, each in effects.items()
             }
             ledger = isinstance(runner, DatabaseRunner)

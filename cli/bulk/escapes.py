@@ -56,4 +56,6 @@ def _is_at_risk(cell: str) -> bool:
 @lru_cache(maxsize=4096)
 def _may_be_in_value(word: str) -> bool:
     name = word.lower()
-    return name.startswith(_MONTHS) or name in ("true", "false", "am", "pm", "年", "月", "日") or bool(currency_of(word))
+    return (
+        name.startswith(_MONTHS) or name in ("true", "false", "am", "pm", "年", "月", "日") or bool(currency_of(word))
+    )

@@ -155,7 +155,7 @@ class Totals:
         is_alone = sum(bool(cells[at].strip()) for at in (self._id_at, *self._others)) == 1
         if not is_odd:  # Where ids are names, a footer is only told by its many empty cells.
             return is_alone and gaps > 1 and " " in name and not _DIGIT.search(name)
-        return is_alone or bool(gaps and self._amounts)
+        return is_alone or bool(gaps and self._amounts and (not name or " " in name or name.endswith(":")))
 
     def _signs(self, cells: Sequence[str], name: str, is_odd: bool, gaps: int) -> _Signs:
         is_label = _has_label(name)

@@ -196,8 +196,8 @@ class EffectDescription(Struct, omit_defaults=True):
     timeout_s: Seconds | None = None
     shapes: list[Shape] = []
     """The fields that the handler takes, for the check before a bulk run."""
-    kinds: FieldKinds | None = None
-    """What it takes each of them as."""
+    kinds: FieldKinds = {}
+    """What it takes each of them as. Empty if nothing is known."""
 
 
 class WorkerClock(Struct):

@@ -6,6 +6,7 @@ import sqlite3
 import threading
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass
+from decimal import Decimal
 from functools import partial
 from wsgiref.simple_server import WSGIRequestHandler, make_server
 
@@ -42,6 +43,12 @@ class Old:
 class New:
     amount: int
     currency: str = "USD"
+
+
+@dataclass(frozen=True)
+class Priced:
+    amount: Decimal
+    version: str
 
 
 @dataclass(frozen=True)
@@ -184,6 +191,13 @@ def test_bulk_run_stops_before_its_first_row_and_its_own_columns_do_not_count(sh
         assert (ran.exit_code, "line 2" in ran.stderr, "line 3" in ran.stderr) == (2, True, False)
     assert shop.charged == dict.fromkeys(("p-a", "p-c"), (Old(5), {"note": "n"}))
     eventually(lambda: shop.place == "worker" or len(shop.endings) == 2)
+
+
+@pytest.mark.parametrize("shop", ["node", "database", "worker"], indirect=True)
+def test_bulk_run_reads_its_columns_by_the_types_of_the_handler(shop):
+    shop.deploy(Priced)
+    assert [ran.exit_code for ran in shop.bulk("a.csv", "id;amount;version\na;1.250,00;1.250\n")] == [0, 0]
+    assert shop.charged["a"][0] == Priced(Decimal(1250), "1.250")
 
 
 def test_bulk_run_replays_rows_that_the_cluster_has_although_the_type_has_lost_a_field(shop):

@@ -43,6 +43,7 @@ def test_a_total_or_a_note_is_skipped_below_or_above_its_rows(row, is_above):
         ORDERS + "Average,,610.13,\n",
         ORDERS + "o-3,Total,1220.25,\n",
         ORDERS + "Total,Cy,5,\n",
+        "id,mail,zip\nann1,a@x,10115\nbob2,b@x,20095\ncarl,c@x,\n",
         ORDERS + "o-3,Total,999,\n",
         ORDERS + "o-3,Total January,1220.25,\n",
         "id,payee,amount,note\no-1,a,1,rent\no-2,b,2,fee\nLump sum 3,Cy,5000,\n",
