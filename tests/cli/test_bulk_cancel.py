@@ -24,7 +24,7 @@ def cancel(cluster, source, *options, **keywords):
 def test_another_file_keeps_its_commands_even_those_with_the_same_ids(paused, tmp_path):
     right = write(tmp_path / "right.csv", ["id,cents", "own-1,5", "own-10,6"])
     wrong = write(tmp_path / "wrong.csv", ["Ref;cents", "1;7", "2;1.250", "3;8"])
-    options = ("--map", "id=Ref", "--id-prefix", "own-", "--decimal-mark", "comma")
+    options = ("--map", "id=Ref", "--id-prefix", "own-", "--column", "cents=number", "--decimal-mark", "comma")
     assert (bulk(paused, right, *COMMITTED)[0], bulk(paused, wrong, *options, *COMMITTED)[0]) == (0, 6)
     assert cancel(paused, wrong, *options) == (0, ["own-2", "own-3"])
     assert [paused.get(name)["state"] for name in ("own-1", "own-10")] == ["committed"] * 2
