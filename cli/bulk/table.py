@@ -154,7 +154,7 @@ class Table:
                     yield line, doubts[0]
                     return
             if what or problem:
-                yield line, Skipped(what, _text(cells)) if what else CommandInvalid(problem)
+                yield line, Skipped(what, _text(self._own(cells))) if what else CommandInvalid(problem)
                 continue
             for at, column in columns:
                 cells[at] = column.value(cells[at])

@@ -115,7 +115,7 @@ def test_commands_are_checked_for_those_who_may_read_or_submit_them(world):
     assert (check("submit:led*")["may_submit"], check("read")["may_submit"]) == (True, False)
     assert check("submit:led*")["forecasts"] == [{"id": "a"}]
     assert check("submit:mail").code == "PERMISSION_DENIED"
-    assert (len(check("read", 64)["forecasts"]), check("read", 65).code) == (64, "COMMAND_INVALID")
+    assert (len(check("read", 1000)["forecasts"]), check("read", 1001).code) == (1000, "COMMAND_INVALID")
 
 
 def test_a_node_tries_only_so_many_sets_of_payloads_at_once(world):

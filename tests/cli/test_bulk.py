@@ -346,6 +346,15 @@ def test_input_that_is_hardly_intended_gives_one_warning(cluster, tmp_path, flag
     assert (result.exit_code, result.stderr.count(warning)) == (0, 1)
 
 
+def test_a_dry_run_asks_again_for_the_lines_that_the_leader_has_not_answered(cluster, tmp_path):
+    rows = [{"id": f"asked-{number}"} for number in range(300)]
+    bulk(cluster, write(tmp_path / "rows", rows[::3]))
+    cluster.tap.rewrite["command.check"] = lambda reply: reply | {"forecasts": reply["forecasts"][:64]}
+    bulk_check = ("submit", "ledger", "credit", "--bulk", write(tmp_path / "rows", rows), "--dry-run", "-o", "json")
+    body = json.loads(run(*bulk_check, "--endpoints", cluster.endpoints).stdout)
+    assert (body["new"], body["replayed"]) == (200, 100)
+
+
 def test_an_id_prefix_changes_the_id_and_not_the_payload(cluster, tmp_path):
     assert bulk(cluster, write(tmp_path / "rows", [{"id": 7}]), "--id-prefix", "refund-")[0] == 0
     assert cluster.get("refund-7")["payload"] == '{"id":7}'

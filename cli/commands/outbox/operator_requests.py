@@ -65,7 +65,6 @@ def _selection(command: Callable[..., None]) -> Callable[..., None]:
     examples=(
         "fencepost command cancel order-1001 --note 'ordered twice'",
         "fencepost command cancel --resource ledger --lane alice --dry-run",
-        "fencepost command cancel --resource bank --effect pay --bulk @february.csv --id-prefix FEB-",
     ),
     help="Cancel a command. The answer is definite if no attempt can have taken effect. Otherwise it is 'requested': "
     "no further attempt starts, and the command is cancelled once it turns out not to have been applied. "
