@@ -44,7 +44,7 @@ class Typed:
         self._currency, self._has_exact = "", False
         self._misfit: Doubt | None = None
         self.formatted: tuple[int, str] | None = None
-        """The first cell that may not be sent as it is."""
+        """A cell that may not be sent as it is: the first such text, if there is one."""
         self._leads: dict[str, int] = {}
         self.lead = 0
         """By how many the cells that have a reading outnumber the other filled ones."""
@@ -84,7 +84,8 @@ class Typed:
         return 1
 
     def _see_formatted(self, line: int, cell: str, readings: Readings, fitting: list[str]) -> None:
-        self.formatted = self.formatted or (line, cell)
+        if self.formatted is None or isinstance(self.formatted[1], Exact):
+            self.formatted = line, cell
         if not fitting:
             self._refuse(line, cell, f"which does not have the format of {self._settled_by}")
         for pair in combinations(fitting, 2):
@@ -107,7 +108,7 @@ class Typed:
         return line, cell, [(self._readings(cell)[each], f"{self._option} {each}") for each in self._formats]
 
     def doubt(self) -> Doubt | None:
-        if self._has_exact and self.formatted:
+        if self._has_exact and self.formatted and not isinstance(self.formatted[1], Exact):
             # A spreadsheet that opens another country's CSV converts the cells that it can, and gets them wrong.
             why = f"which is text, while other cells are {self.kind}s that the spreadsheet may have misread"
             return self._doubt(

@@ -47,7 +47,7 @@ class Table:
         id_column = fields.column(fields.operation_id)
         named = {*map(fields.column, (fields.lane, fields.payload, *fields.metadata)), *fields.columns.values()}
         self._names = names = header.names(id_column, named, {*target.required} - fields.columns.keys())
-        self._is_results_file = layout.is_results_file = header.is_of_results
+        layout.is_results_file = header.is_of_results
         self._added = {*map(names.index, RESULT_COLUMNS)} if header.is_of_results else set()
         self._named_width = max(at for at, name in enumerate(names) if name) + 1
         self._usual_width = 0
@@ -159,7 +159,7 @@ class Table:
             for at, column in columns:
                 cells[at] = column.value(cells[at])
             row = {name: str(cells[at]) for name, at in self._positions.items()}
-            if self._is_results_file:
+            if self._layout.is_results_file:
                 row = EarlierResult(row)
                 row.state, row.operation_id = self._state(cells), cells[self._names.index(ID_COLUMN)]
             yield line, row
@@ -175,9 +175,7 @@ class Table:
         first_word = header[-1].split()[0]
         for line, cells in rows:
             self._line = line
-            if (
-                self._layout.is_workbook
-            ):  # No value can have slipped into another column, so remarks beside are harmless.
+            if self._layout.is_workbook:  # No value can slip into another column there, so remarks beside are harmless.
                 cells[:] = (cell if name else "" for name, cell in zip(header, chain(cells, repeat("")), strict=False))
             text = "".join(cells)
             if not text.strip("\ufeff \t") or (first_word in text and tidied(cells[:named]) == header):
@@ -188,7 +186,7 @@ class Table:
             gap, width = 0, len(cells)
             if width < named:
                 cells += [""] * (named - width)
-            yield line, list(map(unescaped, cells)) if self._is_results_file else cells, width
+            yield line, list(map(unescaped, cells)) if self._layout.is_results_file else cells, width
 
     def _note_usual_width(self, width: int) -> None:
         """A comma in every amount makes all rows wider than the header, and their last cell may well be empty."""
@@ -212,7 +210,7 @@ class Table:
         return cells[self._names.index(STATE_COLUMN)].strip()
 
     def _skipped_as(self, line: int, cells: list[str], *, is_new: bool) -> str:
-        if self._is_results_file and self._state(cells) == SKIPPED and line not in self._reading.keep_lines:
+        if self._layout.is_results_file and self._state(cells) == SKIPPED and line not in self._reading.keep_lines:
             return f"marked in {STATE_COLUMN}"
         return self._totals.skipped_as(line, cells, is_new=is_new)
 
@@ -221,7 +219,7 @@ class Table:
         lines, rows, widths = zip(*batch, strict=True)
         columns, text = list(zip(*rows, strict=False)), " ".join(map(" ".join, rows))
         is_shaped = {*widths} == {self._usual_width} and not self._misshape(list(map("".join, columns)), widths[0])
-        if is_shaped and not self._is_results_file and self._totals.are_usual(lines, columns, text):
+        if is_shaped and not self._layout.is_results_file and self._totals.are_usual(lines, columns, text):
             self.count += len(batch)
         else:
             self._unusual += (lines[0], lines[-1] + 1)
@@ -245,7 +243,6 @@ class Table:
 
     def _fault(self, line: int, at: int, cell: str) -> Doubt | None:
         name, declared = self._names[at], self._declared.get(at)
-        as_it_is = f"pass {column_option(name, 'text')}"
         if not cell.isascii() and cell.encode(errors="ignore").decode() != cell:
             why = f"which is {NOT_UTF8}"
         elif is_rounded(cell):
@@ -253,13 +250,18 @@ class Table:
         elif at not in self._used or declared == "text":
             return None
         elif is_error_value(cell):
-            is_text = not any(at == each for each, _ in self._columns)
-            why = "which is a spreadsheet's error; correct the cell" + f", or {as_it_is} to send it" * is_text
-        elif is_escaped(cell) and not self._is_results_file:
-            why = f"as in a results file: for {cell[1:]}, remove the apostrophe; for this text, {as_it_is}"
+            why = f"which is a spreadsheet's error; correct the cell{self._as_it_is(at)}"
+        elif is_escaped(cell) and not self._layout.is_results_file:
+            why = f"as in a results file: for {cell[1:]}, remove the apostrophe{self._as_it_is(at)}"
         else:
             return None if declared else hidden_digits(line, name, cell)
         return Doubt(f"{shown(name)} is {shown(cell.encode(errors='replace').decode())}, {why}", line=line)
+
+    def _as_it_is(self, at: int) -> str:
+        """In a column of numbers or dates, that advice would also send the other cells unconverted."""
+        if any(at == each for each, _ in self._columns):
+            return ""
+        return f", or pass {column_option(self._names[at], 'text')} to send it as it is"
 
     def _doubts(self) -> list[Doubt]:
         if totals := list(self._totals.doubts()):

@@ -85,6 +85,11 @@ def test_a_declared_format_decides_and_is_strict(kind):
     assert "format of --date-order mdy" in column("25/01/2027", kind and "date", date_order="mdy").doubts[2]
 
 
+@pytest.mark.parametrize("cell", ["#N/A", "'007"])
+def test_only_a_column_of_text_is_advised_to_be_sent_as_it_is(cell):
+    assert ["v=text" in column(f"1.250|{cell}", kind).doubts[3] for kind in ("text", "number")] == [True, False]
+
+
 def test_a_format_that_applies_to_no_column_is_refused():
     assert "name one with --column NAME=date" in column("04.01.2027", "text", date_order="dmy").doubts[0]
 

@@ -100,6 +100,11 @@ def test_each_row_of_a_footer_with_amounts_is_a_doubt():
     assert list(read(ORDERS + "Net,,1220.25,\nVAT,,244.05,\nGross,,1464.30,\n", KINDS).doubts) == [4, 5, 6]
 
 
+def test_a_row_that_a_results_file_marks_is_skipped_unless_it_is_kept():
+    text = "id,amount,fencepost_id,fencepost_state,fencepost_result,fencepost_error\no-1,5,,skipped,,\n"
+    assert (read(text).skipped, read(text, keep_lines=frozenset({2})).column("id")) == ([2], ["o-1"])
+
+
 def test_a_row_that_only_lacks_its_id_is_not_skipped():
     found = read(ORDERS + ",Total Energies,5,\n", KINDS)
     assert (found.column("customer")[-1], found.skipped) == ("Total Energies", [])

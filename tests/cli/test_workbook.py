@@ -53,6 +53,12 @@ def test_a_column_that_a_spreadsheet_has_converted_only_in_part_is_a_doubt(kind,
     assert "the spreadsheet may have misread" in read(data, {"v": kind}).doubts[3]
 
 
+def test_a_whole_number_that_the_sheet_shows_with_decimals_fits_an_integer():
+    assert cell(1250, "#,##0.00", "integer").column("v") == ["1250"]
+    data = workbook([["id", "v"], [1, 5], [2, "2.400"]], {"B2": "0.00"})
+    assert "may have misread" in read(data, {"v": "integer"}).doubts[3]
+
+
 def test_amounts_in_two_currencies_are_a_doubt():
     data = workbook([["id", "v"], [1, 5], [2, 5]], {"B2": '"$"0.00', "B3": "0.00 [$€-407]"})
     assert "in €, but an earlier amount is in $" in read(data, {"v": "number"}).doubts[3]
