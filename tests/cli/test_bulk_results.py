@@ -211,7 +211,8 @@ def test_an_interrupted_run_says_so_and_accounts_for_every_row(cluster, tmp_path
     source = write(tmp_path / "in.csv", ["id,note", *(f"i{number},x" for number in range(3000)), "Total,"])
     cluster.held.add("i2")
     options = ("--endpoints", cluster.endpoints, "--window=1", "--results", str(tmp_path / "results.csv"))
-    process = start("submit", "bank", "pay", "--bulk", source, *options)
+    reading = ("--column", "note=text", "--keep-line", "2")
+    process = start("submit", "bank", "pay", "--bulk", source, *options, *reading)
     cluster.wait_for("i2", "dispatched")
     process.send_signal(signal.SIGINT)
     output = process.communicate(timeout=20)[0].decode()
@@ -219,11 +220,17 @@ def test_an_interrupted_run_says_so_and_accounts_for_every_row(cluster, tmp_path
     assert process.returncode == 130
     assert re.search(r"^not submitted +2997$", output, re.MULTILINE)
     assert "interrupted; 2997 later lines were not read" in output
-    assert f"fencepost command cancel --resource bank --effect pay --bulk {source}\n" in output
+    assert f"fencepost command cancel --resource bank --effect pay --bulk {source} {' '.join(reading)}\n" in output
     *found, total = rows_of(tmp_path / "results.csv")[1:]
     assert total[3] == "skipped"
     assert [row[0] for row in found] == [f"i{number}" for number in range(3000)]
     assert [row[3] for row in found] == ["succeeded", "succeeded", "unknown", *["not submitted"] * 2997]
+
+
+def test_a_row_does_not_repeat_an_earlier_one_that_has_only_its_id(payouts, tmp_path):
+    bulk(payouts, write(tmp_path / "in.csv", ["id,payee,cents", "known,a,5"]))
+    _, body = bulk(payouts, write(tmp_path / "in.csv", ["id,payee,cents", "known,a,6", "known,a,5"]))
+    assert (counts(body), body["repeated"]) == ({"refused": 1, "replayed": 1}, 0)
 
 
 def test_the_summary_of_a_stopped_pipe_counts_the_rows_of_its_results(payouts, tmp_path):
@@ -284,6 +291,10 @@ def test_a_cell_that_a_spreadsheet_would_change_gets_an_apostrophe(cell):
 @pytest.mark.parametrize("cell", ["P-1", "INV-7", "-12.50", "12,5", "12 Main St", "'tis", "0a4f-11"])
 def test_plain_numbers_and_other_text_do_not(cell):
     assert escaped(cell) == cell
+
+
+def test_an_id_keeps_the_zero_that_an_amount_may_lose():
+    assert (escaped("1.10", is_name=True), escaped("1.10")) == ("'1.10", "1.10")
 
 
 @given(st.text("'\"=-@,; \t\r\n01.aE"), st.booleans())

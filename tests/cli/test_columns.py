@@ -1,5 +1,8 @@
 """The cells of a column settle its format together, and any doubt stops the run."""
 
+import io
+from contextlib import ExitStack
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -7,7 +10,10 @@ from hypothesis import strategies as st
 from fencepost.base.values import encode
 from fencepost.cli.bulk.damage import is_error_value
 from fencepost.cli.bulk.fields import FieldCheck, Fields
+from fencepost.cli.bulk.layout import Reading
 from fencepost.cli.bulk.rows import parse_row
+from fencepost.cli.bulk.source import Source
+from fencepost.cli.bulk.target import Target
 
 from .reading import read
 
@@ -29,6 +35,8 @@ def column(cells, kind, **options):
         ("number", "CHF 1'220.50|1\u2019000|1,22,000", "1220.50|1000|122000"),
         ("number", "１２．５０|￥１，２００|▲1,200|١٢٫٥", "12.50|1200|-1200|12.5"),  # noqa: RUF001 - other digits on purpose
         ("number", " 12.50 |+7|007|1e5|1e+05||n/a", " 12.50 |+7|007|1e5|1e+05||n/a"),
+        ("number", "0.250|1.250", "0.250|1.250"),
+        ("number", "1.250|0.250", "1.250|0.250"),
         ("integer", "1.250|1.000", "1250|1000"),
         ("integer", "1,250.00|7.00|8", "1250|7|8"),
         ("date", "04.01.2027|25.03.2027|2027-02-11", "2027-01-04|2027-03-25|2027-02-11"),
@@ -59,6 +67,7 @@ def test_a_column_with_one_reading_gives_plain_values(kind, cells, values):
         ("date", "25/03/2027|03/25/2027", 3, 'does not have the format of "25/03/2027" in line 2'),
         *(("date", each, 2, "cannot be read as a date") for each in ("46391", "31.02.2027", "4. März 2027", "4/13/75")),
         (None, "7|1.250,00", 3, "for 1250.00, pass --column v=number; for this text, pass --column v=text"),
+        (None, "n/a|12,50", 3, "for 12.50, pass --column v=number"),
         (None, "1.250", 2, "for 1250, pass --column v=number --decimal-mark comma; for this text"),
         (None, "12.50|12,50", 3, "for 12.50, pass --column v=number; for this text"),
         ("number", "1.250|ca. 300", 3, "correct it, or pass --skip-line 3 to leave its row out"),
@@ -113,6 +122,16 @@ def test_an_id_that_a_spreadsheet_has_rounded_is_refused():
 
 def test_the_last_row_of_a_long_file_settles_the_first():
     assert column("1.250|" + "900|" * 2000 + "7,5", "number").column("v")[0] == "1250"
+
+
+def test_a_file_that_changes_after_its_survey_stops_the_run(tmp_path):
+    (path := tmp_path / "in.csv").write_text("id;v\na;1,5\nb;2,5\n")
+    with path.open("rb", buffering=0) as file:
+        source = Source(io.BufferedReader(file), Fields("id"), Reading(), "", ExitStack())
+        assert not list(source.survey(target := Target(kinds={"v": "number"})))
+        path.write_text("id;v\na;1,5\nb;2.5\n")
+        (_, first), (_, doubt) = source.records(target)
+    assert (first["v"], "which it was not when the run began" in doubt.message) == ("1.5", True)
 
 
 def test_a_pipe_stops_at_its_first_doubt():

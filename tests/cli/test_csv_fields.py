@@ -81,6 +81,16 @@ def test_the_dry_run_and_the_summary_give_the_sum_of_each_column_of_amounts(refu
         assert database.execute("SELECT sum(amount) FROM sums").fetchone() == (1219.5,)
 
 
+def test_the_leader_ends_a_check_early_if_it_has_to_read_its_archive(refunds, monkeypatch):
+    def answered():
+        candidates = [[f"checked-{number}", "", b"{}"] for number in range(200)]
+        return len(refunds.call("command.check", resource="ledger", effect="add", candidates=candidates)["forecasts"])
+
+    assert answered() == 200
+    monkeypatch.setattr(type(refunds.nodes["n1"].machine.archive), "may_hold", lambda *_: True)
+    assert answered() == 64
+
+
 def test_a_string_in_json_is_meant_as_a_string(refunds, tmp_path):
     code, _ = bulk(refunds, write(tmp_path / "rows", [{"id": "json", "amount": "12,50"}]))
     assert (code, json.loads(refunds.get("json")["payload"])["amount"]) == (0, "12,50")

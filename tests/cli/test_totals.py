@@ -105,6 +105,13 @@ def test_a_row_that_a_results_file_marks_is_skipped_unless_it_is_kept():
     assert (read(text).skipped, read(text, keep_lines=frozenset({2})).column("id")) == ([2], ["o-1"])
 
 
+def test_one_unusual_row_is_found_among_many_usual_ones():
+    rows = "id,payee,amount,\n" + "".join(f"o-{number},Ann,1,\n" for number in range(9))
+    assert read(rows, KINDS, skip_lines=frozenset({3})).skipped == [3]
+    assert list(read(rows + "o-9,,9,\n", KINDS).doubts) == [11]
+    assert "a column without a name" in read(rows + "o-9,Ann,1,250\n", KINDS).rows[-1]
+
+
 def test_a_row_that_only_lacks_its_id_is_not_skipped():
     found = read(ORDERS + ",Total Energies,5,\n", KINDS)
     assert (found.column("customer")[-1], found.skipped) == ("Total Energies", [])

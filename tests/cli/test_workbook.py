@@ -81,6 +81,16 @@ def test_an_error_is_a_doubt_and_a_remark_beside_the_table_is_not():
     ]
 
 
+def test_rows_beyond_the_size_that_a_sheet_states_are_read():
+    with zipfile.ZipFile(io.BytesIO(workbook([["id"], ["a"], ["b"]]))) as sound:
+        parts = {name: sound.read(name) for name in sound.namelist()}
+    assert b'"A1:A3"' in parts["xl/worksheets/sheet1.xml"]
+    with zipfile.ZipFile(data := io.BytesIO(), "w") as archive:
+        for name, part in parts.items():
+            archive.writestr(name, part.replace(b'"A1:A3"', b'"A1:A2"'))
+    assert read(data.getvalue()).column("id") == ["a", "b"]
+
+
 def test_one_of_several_sheets_must_be_named():
     assert read(workbook([["id"], ["a"]], Empty=[])).column("id") == ["a"]
     data = workbook([["id"], ["a"]], **{"Last Month": [["id"], ["b"]]})

@@ -9,7 +9,8 @@ from decimal import Decimal
 import pytest
 
 from fencepost.application.type_kinds import kinds_of_type
-from fencepost.resources.common.templates.template import Template, field_kinds
+from fencepost.outbox.resource import Attempt
+from fencepost.resources.common.templates.template import NotBindable, Template, Values, field_kinds
 from fencepost.resources.postgres.conversions import edits_text
 from fencepost.resources.postgres.values import Type, kind_of
 from fencepost.resources.sqlite.effect import Statement
@@ -46,6 +47,15 @@ def test_a_template_takes_text_only_in_json():
     kinds = {"a": "text", "b": "integer", "c": "unknown", "d": "date", "e": "text"}
     assert field_kinds(body, Template("/{operation_id}?b={b}")) == kinds
     assert field_kinds(Template("{payload}")) == {"": "unknown"}
+
+
+def test_a_date_in_a_template_drops_only_a_time_of_midnight():
+    def filled(time):
+        return Template("{d:date}").fill(Values(Attempt("a", 1, 1, "e", "", b'{"d": "2027-01-04%s"}' % time, b"", 1)))
+
+    assert filled(b" 00:00:00") == filled(b"T00:00:00") == "2027-01-04"
+    with pytest.raises(NotBindable):
+        filled(b"T08:00:00")
 
 
 def test_a_handler_takes_its_fields_by_their_annotations():
