@@ -128,7 +128,8 @@ def test_a_file_that_changes_after_its_survey_stops_the_run(tmp_path):
     (path := tmp_path / "in.csv").write_text("id;v\na;1,5\nb;2,5\n")
     with path.open("rb", buffering=0) as file:
         source = Source(io.BufferedReader(file), Fields("id"), Reading(), "", ExitStack())
-        assert not list(source.survey(target := Target(kinds={"v": "number"})))
+        target = Target(kinds={"v": "number"})
+        assert not list(source.survey(target))
         path.write_text("id;v\na;1,5\nb;2.5\n")
         (_, first), (_, doubt) = source.records(target)
     assert (first["v"], "which it was not when the run began" in doubt.message) == ("1.5", True)
