@@ -21,14 +21,17 @@ MACHINE_VERSION_MAX = 10_000
 """The highest version. It is low because ``migrate`` runs for every version on the way, which rules out dates."""
 
 
-RULES_VERSION = 3
+RULES_VERSION = 4
 """The version of our own rules about what ``apply`` may do, and what then happens. Raise it with any change of them.
 
 An entry is applied under the rules that the log has admitted before it. They are 0 before feature level 7.
 Version 2 changes ``SqliteMachine``: ``'now'`` is the entry's time, every insert has a ``lastrowid``, ``REGEXP`` exists,
 and a table can be dropped before those that refer to it. Version 3 allows deferred foreign keys. It also gives each
 migration of a machine on disk a batch of its own, in which a ``SqliteMachine`` turns foreign keys off.
+Version 4 needs feature level 9.
 """
+FLOOR_RULES = 3
+"""The rules of the previous release. The log admits no later ones while the cluster can still go back to it."""
 
 
 class Policy(NamedTuple):

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from ...api.proposals.envelope import decode_envelope, encode_version
 from ...api.status import MachineVersion
 from ...base.errors import Busy, CommandInvalid, FieldUnknown
+from ...base.levels import MACHINE_RULES_LEVEL
 from ...base.logs import get_logger
 from ...raft.core.entry import Entry, Snapshot
 from ...raft.core.events import Role
@@ -20,6 +21,7 @@ from ...raft.node.apply.verdicts import Admitted
 from ...raft.node.waiters.proposals import ProposalSink
 from ...storage.directory.identity import DataDirectory
 from ..applying.features import common
+from ..applying.program import FLOOR_RULES
 from .parts import Part, Shared
 from .recorder import Recorder
 from .sequencer import Sequencer
@@ -142,6 +144,8 @@ class ProgramGate(Part):
         is_complete = not self._members.disconnected()
         features = [each.features for each in known]
         rules, votes = min(each.rules for each in known), all(each.votes for each in known)
+        if self._loop.applier.cluster.level < MACHINE_RULES_LEVEL:
+            rules = min(rules, FLOOR_RULES)
         if earlier is None:
             # If the log already has proposals, ``apply_on="leader"`` is admitted by a second record. The nodes take
             # that change as their signal to compact the log.
