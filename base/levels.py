@@ -93,6 +93,6 @@ CONFIRMATION_LEVEL = 9
 FIRST_ENDING_LEVEL = 9
 """A full history keeps the command's first ending, so a history that shows no earlier ending has had none."""
 MACHINE_RULES_LEVEL = 9
-"""The log may admit version 4 of the rules for ``apply``."""
+"""The log may admit version 4 of the rules for ``apply``, and a ``SqliteMachine`` applies on the leader by default."""
 REDRIVE_IN_PLACE_LEVEL = 9
 """A dead letter that has blocked its lane keeps its lane position when it is redriven."""

@@ -76,7 +76,7 @@ def store(path: Path, apply: Callable[..., None] = put, **options: Any) -> Sqlit
 
 
 def mode_of(variants: list[str]) -> dict[str, Any]:
-    return {"apply_on": "leader"} if "once" in variants else {}
+    return {"apply_on": "all"} if "all" in variants else {}
 
 
 def settings_of(name: str, own: str, others: dict[str, str], folder: Path) -> NodeSettings:
@@ -98,8 +98,8 @@ async def serve_register(settings: NodeSettings) -> None:
 
 
 async def serve_store(variants: list[str], settings: NodeSettings) -> None:
-    """The variants are "spread" keys, "ids", "uncompared" rows, "unchecked" outcomes, "raising" commands, and "once"
-    for ``apply_on="leader"``.
+    """The variants are "spread" keys, "ids", "uncompared" rows, "unchecked" outcomes, "raising" commands, and "all"
+    for ``apply_on="all"``.
     """
 
     def write() -> Awaitable[object]:

@@ -11,13 +11,13 @@ h2load repeats one request, so both systems write and read one key. etcd keeps e
 overwrites its row. The rows "spread" therefore also give the store's puts to 100,000 random keys, beside the same
 figure of etcd. Ratios are taken within each round.
 
-With --costs, the store is measured against itself, and etcd is not needed. Its puts with the default settings are
+With --costs, the store is measured against itself, and etcd is not needed. Its puts with ``apply_on="all"`` are
 divided by those with ``compare=False``, which hash nothing, and by those with ``on_error="stop"`` too, which need no
 votes. Its puts while every hundredth command raises are divided by those while none does. A command that raises does
 not count as a put.
 
-With --once, the rate with ``apply_on="leader"`` is divided by that of the default mode. Both get puts to random keys,
-and orders through SQLAlchemy's ORM (benchmarks/shop.py), all with ids.
+With --once, the rate with the default settings is divided by that with ``apply_on="all"``. Both get puts to random
+keys, and orders through SQLAlchemy's ORM (benchmarks/shop.py), all with ids.
 """
 
 import argparse
@@ -42,11 +42,11 @@ Pairs = dict[str, tuple[str, str]]
 """Each feature with the system that has it, and the one that does not. In this order, the two run close together."""
 COSTS: Pairs = {
     "1 % raising, one key": ("sqlite-raising", "sqlite"),
-    "hashes, one key": ("sqlite", "sqlite-uncompared"),
-    "hashes and votes, one key": ("sqlite", "sqlite-unchecked"),
-    "hashes and votes, spread": ("sqlite-spread", "sqlite-spread-unchecked"),
+    "hashes, one key": ("sqlite-all", "sqlite-uncompared"),
+    "hashes and votes, one key": ("sqlite-all", "sqlite-unchecked"),
+    "hashes and votes, spread": ("sqlite-spread-all", "sqlite-spread-unchecked"),
 }
-ONCE: Pairs = {"once, puts": ("sqlite-spread-ids-once", "sqlite-spread-ids"), "once, orders": ("shop-once", "shop")}
+ONCE: Pairs = {"once, puts": ("sqlite-spread-ids", "sqlite-spread-ids-all"), "once, orders": ("shop", "shop-all")}
 
 
 async def run_pairs(pairs: Pairs, callers: int, seconds: float, rounds: int) -> list[dict[str, Any]]:

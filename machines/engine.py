@@ -19,6 +19,18 @@ class FileFacts(NamedTuple):
     is_idle: bool
 
 
+class Recorder(ABC):
+    """Records what the proposals of one trial write."""
+
+    @abstractmethod
+    def __call__(self, *, has_effect: bool = True) -> bytes:
+        """Take the script of the proposal that has just run. Without an effect, its changes are already undone."""
+
+    @abstractmethod
+    def keep(self, time_ns: int) -> None:
+        """Let the trial's transaction stay open, in the hope that the next batch replays exactly these scripts."""
+
+
 class Engine(ABC):
     """A machine that runs the application's functions on its own database, and undoes a proposal that raises.
 
@@ -32,6 +44,8 @@ class Engine(ABC):
     _library: str
     _compares: bool
     _on_leader: bool
+    _by_default: bool
+    """Whether the program leaves ``apply_on`` to its default."""
 
     @abstractmethod
     def _written(self) -> int:
@@ -49,8 +63,12 @@ class Engine(ABC):
     def _verify(self, ends: Callable[[], bool]) -> None: ...
 
     @abstractmethod
-    def _recording(self, bytes_max: int, *, migration: int = 0) -> AbstractContextManager[Callable[[], bytes]]:
-        """Roll back all that is applied in this block. The function returns the script of the latest call."""
+    def _recording(self, bytes_max: int, *, migration: int = 0) -> AbstractContextManager[Recorder]:
+        """Roll back all that is applied in this block, unless the recorder is told to keep it."""
+
+    @abstractmethod
+    def _end_trial(self) -> None:
+        """Roll back a trial that was kept. Only a batch may follow a trial without this call."""
 
     @abstractmethod
     def _replay(self, context: ApplyContext, script: bytes) -> None: ...

@@ -227,6 +227,7 @@ class WiredNode:
             instances=instances.unrecorded,
             links=self._links,
             leader_address=self.transport.client_address,
+            moves_apply=lambda: self.verdicts is not None and self.verdicts.gate.switches_at_upgrade(),
         )
         self.leases = LeaseKeeper(loop, self.lease_machine, directory.incarnation)
         loop.observe(self.leases)

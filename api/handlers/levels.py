@@ -50,6 +50,7 @@ class FeatureLevels(LoopObserver):
         instances: Callable[[], Instances | None],
         links: Callable[[], Mapping[str, Peer]],
         leader_address: Callable[[str], str],
+        moves_apply: Callable[[], bool],
     ) -> None:
         """``record(level)`` durably stores the feature level in the data directory.
 
@@ -67,6 +68,7 @@ class FeatureLevels(LoopObserver):
         self._instances = instances
         self._links = links
         self._leader_address = leader_address
+        self._moves_apply = moves_apply
         self._follow()
 
     @property
@@ -112,7 +114,7 @@ class FeatureLevels(LoopObserver):
     @serves(UpgradeCluster)
     def _upgrade(self, request: UpgradeCluster, reply: Reply[Upgrade]) -> None:
         require_leader(self._loop, self._leader_address)
-        body = Upgrade(self.level, SUPPORTED_LEVEL)
+        body = Upgrade(self.level, SUPPORTED_LEVEL, self._moves_apply())
         if self.level < SUPPORTED_LEVEL and (obstacles := self._obstacles()):
             raise UpgradeRefused(
                 f"cannot raise the feature level to {SUPPORTED_LEVEL}: {'; '.join(obstacles)}",

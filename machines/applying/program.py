@@ -53,6 +53,8 @@ class Abilities(msgspec.Struct, frozen=True, omit_defaults=True):
     votes: bool
     holds_version: bool
     on_leader: bool = False
+    by_default: bool = False
+    """Whether ``on_leader`` is only the default, which switches no cluster that could still go back a release."""
 
 
 def decode_abilities(data: bytes) -> Abilities | None:
@@ -75,11 +77,13 @@ class Program:
         self.compares, self.library, self.on_leader = (
             (False, "", False) if engine is None else (engine._compares, engine._library, engine._on_leader)
         )
-        if self.on_leader and policy.on_error == "stop":
+        self._by_default = engine is not None and engine._by_default
+        if self.on_leader and policy.on_error == "stop" and not self._by_default:
             raise ConfigurationError(
                 'with apply_on="leader", the log records that apply has raised, so stopping would save nothing',
                 next_step='leave out on_error="stop"',
             )
+        self.on_leader &= policy.on_error != "stop"
         self.abandons = policy.on_error == "abandon" if policy.on_error else self.undoes
         self.votes = self.abandons or self.compares
         self._commands = commands
@@ -94,7 +98,7 @@ class Program:
         return Features(self._commands)
 
     def abilities(self) -> Abilities:
-        wishes = self.votes, self._policy.hold_version, self.on_leader
+        wishes = self.votes, self._policy.hold_version, self.on_leader, self.on_leader and self._by_default
         return Abilities(self.build, self.features.known, self.library, RULES_VERSION, *wishes)
 
     def require(self, version: int, holder: str) -> None:

@@ -1,4 +1,4 @@
-"""A *trial* runs proposals on the leader, rolls them back, and gives their entries (docs/contributing/machines.md)."""
+"""A *trial* runs proposals on the leader, and gives their entries (docs/contributing/machines.md)."""
 
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
@@ -26,6 +26,8 @@ class Trial(NamedTuple):
     orders: Orders
     entry_bytes_max: int
     has_time: Callable[[], bool]
+    keeps: bool = False
+    """Whether other voters will replay the entries, so that this node may commit the trial in place of its replay."""
 
     @property
     def migration(self) -> int:
@@ -42,11 +44,11 @@ class Tried(NamedTuple):
 
 
 def run_trial(applier: ProposalApplier[Any, Any], machine: Engine, trial: Trial) -> list[bytes]:
-    """No batch may be open. The machine and the applier's replicated state are left as they were."""
+    """No batch may be open. The machine's committed state and the applier's are left as they were."""
     entries: list[bytes] = []
     base, size, migration, seen = applier.applied, 0, trial.migration, set[str]()
-    applier.orders = trial.orders
-    with machine._recording(trial.entry_bytes_max, migration=migration) as take_script:
+    applier.orders, keeps = trial.orders, trial.keeps and not migration
+    with machine._recording(trial.entry_bytes_max, migration=migration) as recorder:
         for index, proposal in enumerate(trial.proposals, trial.first_index):
             if entries and decode_version(proposal):
                 break
@@ -62,8 +64,11 @@ def run_trial(applier: ProposalApplier[Any, Any], machine: Engine, trial: Trial)
                 )
                 status, result, reason = executed = int(Status.ABANDONED), b"", failure.error
                 goes_on &= failure.is_clean
-            head, script = (proposal, trial.term, base, applier.version, trial.time_ns), take_script()
-            if status == APPLIED or has_effect(executed):
+                keeps &= failure.is_clean
+            is_applied = status == APPLIED or has_effect(executed)
+            head = proposal, trial.term, base, applier.version, trial.time_ns
+            script = recorder(has_effect=is_applied)
+            if is_applied:
                 reason = "" if status == APPLIED else reason
                 data = encode_recorded(Recorded(*head, status, result, reason, script, applier.enqueued))
                 base += 1
@@ -77,6 +82,8 @@ def run_trial(applier: ProposalApplier[Any, Any], machine: Engine, trial: Trial)
             size += len(data)
             if not goes_on or size > BATCH_RESULT_BYTES or not trial.has_time():
                 break
+        if keeps:
+            recorder.keep(trial.time_ns)
     return entries
 
 

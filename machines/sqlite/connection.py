@@ -111,6 +111,8 @@ class Connection(sqlite3.Connection):
 
     is_interrupted = False
     """Whether the running query was interrupted, as ``interrupting.py`` describes."""
+    has_called_out = has_extension = False
+    """Whether SQL has called a function or collation of ``on_connect``, and whether it could do so unnoticed."""
 
     def __init__(self, path: Path, mode: str, *, on_connect: OnConnect | None = None) -> None:
         super().__init__(

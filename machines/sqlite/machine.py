@@ -14,7 +14,7 @@ from ...base.signatures import signature_of
 from ...storage.shortage import patiently, shortage_behind
 from ..applying.applier import BatchLost
 from ..applying.program import RULES_VERSION
-from ..engine import Engine, FileFacts, NotRewritten
+from ..engine import Engine, FileFacts, NotRewritten, Recorder
 from ..hosts.disk.bookmarks import CopyDamaged, StateDamaged
 from ..protocols import ApplyContext, DiskStateMachine
 from . import files
@@ -24,8 +24,9 @@ from .failures import storage_errors
 from .inbox import FileInbox
 from .inspector import Suspicions
 from .interrupting import interrupt
+from .kept import KeptTrial
 from .pragmas import LIKE, Pragmas, as_argument, as_statements, fingerprint_with, parse, stored, unusual
-from .recording import Recording, decode_script, replay
+from .recording import decode_script, replay
 from .rewriting import rewrite, rewritten_at
 from .space import blanked
 from .statements import check_syntax, checked_verb, fingerprint, split
@@ -70,13 +71,13 @@ class SqliteMachine[C, R](DiskStateMachine[C, R], Engine):
     on by default, and the others off. Like the schema, they must stay as they are: a dict in ``migrations`` changes
     them.
 
-    With ``apply_on="leader"``, only the leader runs ``apply`` and the migrations, and every node replays the SQL that
-    they have written. They may then use clocks and random values, and their logic may change without a version. They
-    must still have no outside effects, because they can run again. By default every node runs them, and they must be
-    deterministic.
+    Only the leader runs ``apply`` and the migrations, and every node replays the SQL that they have written. So they
+    may use clocks and random values, and their logic may change without a version. They must have no outside effects,
+    because they can run again. A migration runs with foreign keys off, and fails if it adds a violation.
 
-    On the leader, a migration runs with foreign keys off, and fails if it adds a violation. In the default mode, it
-    runs in that way if it has failed with them on.
+    With ``apply_on="all"``, every node runs them, and they must be deterministic. ``compare=False`` and a node's
+    ``on_error="stop"`` imply that mode. Unless you pass ``"leader"``, a cluster that release 0.8.0 has run in that
+    mode keeps it until ``fencepost cluster upgrade``.
     """
 
     _database: Database
@@ -98,7 +99,7 @@ class SqliteMachine[C, R](DiskStateMachine[C, R], Engine):
         digest: Callable[[sqlite3.Connection], bytes] | None = None,
         compare: bool = True,
         on_connect: Callable[[sqlite3.Connection], object] | None = None,
-        apply_on: Literal["all", "leader"] = "all",
+        apply_on: Literal["all", "leader"] | None = None,
         pragmas: Mapping[str, bool | int | str] | None = None,
     ) -> None:
         """No file is touched before the node starts. Raises :class:`ConfigurationError`."""
@@ -107,14 +108,14 @@ class SqliteMachine[C, R](DiskStateMachine[C, R], Engine):
         if isinstance(migrations, str | Mapping):
             kind = "a dict" if hasattr(migrations, "keys") else "a string"
             raise ConfigurationError(f"migrations is {kind}", next_step="pass a list, with one item for each version")
-        if apply_on not in ("all", "leader"):
+        if apply_on not in ("all", "leader", None):
             raise ConfigurationError(f"apply_on is {apply_on!r}", next_step='pass "leader" or "all"')
         if apply_on == "leader" and not compare:
             raise ConfigurationError(
                 'with apply_on="leader", comparing the rows is what finds a write that was not recorded',
                 next_step="leave out compare=False",
             )
-        self._on_leader = apply_on == "leader"
+        self._on_leader, self._by_default = apply_on != "all" and compare, apply_on is None
         self._path = Path(path).resolve()
         self._annotated_apply: Callable[[sqlite3.Connection, ApplyContext, C], R] = apply
         self._pragmas = unusual(parse({} if pragmas is None else pragmas))
@@ -124,6 +125,9 @@ class SqliteMachine[C, R](DiskStateMachine[C, R], Engine):
         self._on_connect = on_connect
         self._opened, self._suspicions = ExitStack(), Suspicions()
         self._kept_from, self._is_open = 0, False
+        self._trial: KeptTrial | None = None
+        self._matched: list[tuple[ApplyContext, bytes]] = []
+        """The replays that the current batch has left out, because the kept trial holds their rows."""
         self.machine_version = len(self._steps)
         _check_function("apply", apply, "db", "context", "proposal")
         if digest is not None:
@@ -165,7 +169,7 @@ class SqliteMachine[C, R](DiskStateMachine[C, R], Engine):
 
     def _close_database(self) -> None:
         if self._is_open:
-            self._is_open = False
+            self._is_open, self._trial, self._matched = False, None, []
             self._database.close()
 
     def _inspect(self, path: Path) -> list[bytes]:
@@ -223,7 +227,7 @@ class SqliteMachine[C, R](DiskStateMachine[C, R], Engine):
             database.empty_wal()
 
     def apply(self, context: ApplyContext, command: C) -> R:
-        db = self._database.writer
+        db = self._writer()
         try:
             return db.lend(context, self._annotated_apply, (db, context, command))
         except REJECTING as error:
@@ -234,11 +238,11 @@ class SqliteMachine[C, R](DiskStateMachine[C, R], Engine):
 
     def migrate(self, context: ApplyContext) -> None:
         """Run the migration to ``context.version`` in the current batch. The node calls this."""
-        db, step = self._database.writer, self._step(context.version)
+        db, step = self._writer(), self._step(context.version)
         has_choice = context.__dict__.get("rules", RULES_VERSION) >= 3 and db.pragmas["foreign_keys"]
         if has_choice and not db.is_recording:
-            # In the default mode, a migration for 0.7.0 may rely on a cascade. So it first runs with foreign keys on,
-            # and with them off only if that fails.
+            # With ``apply_on="all"``, a migration may rely on a cascade. So it first runs with foreign keys on, and
+            # with them off only if that fails.
             earlier = len(context._enqueued() or ())
             try:
                 return self._migrate(context, *step, keys_on=True)
@@ -255,26 +259,48 @@ class SqliteMachine[C, R](DiskStateMachine[C, R], Engine):
             raise self._unless_damaged() from error
 
     @contextmanager
-    def _recording(self, bytes_max: int, *, migration: int = 0) -> Iterator[Callable[[], bytes]]:
-        db = self._database.writer
-        recording = Recording(db, bytes_max, self._fingerprint(migration) if migration else b"")
-        vars(db)["run"] = recording.run
+    def _recording(self, bytes_max: int, *, migration: int = 0) -> Iterator[Recorder]:
+        db = self._writer()
+        trial = KeptTrial(db, bytes_max, self._fingerprint(migration) if migration else b"")
+        vars(db)["run"] = trial.run
         try:
-            yield recording.take
+            yield trial
         finally:
             del vars(db)["run"]
             db.recorded.clear()
-            db.discard()
+            db.closed_tables, self._trial = (), trial
+            if trial.time_ns is None:
+                self._end_trial()
+
+    def _end_trial(self) -> None:
+        if self._trial is not None:
+            self._trial, self._matched = None, []
+            self._database.writer.discard()
+
+    def _writer(self) -> Writer:
+        """The writer, whose transaction then holds exactly what the batch has applied so far."""
+        if self._trial is not None:
+            matched = self._matched
+            if self._trial.is_complete:
+                self._trial, self._matched = None, []
+            else:
+                self._end_trial()
+                for each in matched:
+                    self._replay(*each)
+        return self._database.writer
 
     def _replay(self, context: ApplyContext, script: bytes) -> None:
-        db = self._database.writer
+        if self._trial is not None and self._trial.matches(script, context.time_ns):
+            self._matched.append((context, script))
+            return
+        db = self._writer()
         try:
             db.lend(context, replay, (db, decode_script(script)))
         except StateDamaged as error:
             raise self._unless_damaged() from error
 
     def _replay_migration(self, context: ApplyContext, data: bytes) -> None:
-        db, script = self._database.writer, decode_script(data)
+        db, script = self._writer(), decode_script(data)
         self._migrate(context, lambda *_: replay(db, script), script.fingerprint)
 
     def _unless_damaged(self) -> BatchLost:
@@ -302,7 +328,7 @@ class SqliteMachine[C, R](DiskStateMachine[C, R], Engine):
         return self._database.writer.row_sum % MODULUS
 
     def _scan(self, table: str, after: bytes) -> tuple[int, tuple[str, bytes] | None]:
-        writer = self._database.writer
+        writer = self._writer()
         if writer.failure is not None:
             raise writer.failure
         with storage_errors("scanning", self._path):
@@ -321,8 +347,9 @@ class SqliteMachine[C, R](DiskStateMachine[C, R], Engine):
         files.mark_damaged(self._path)
 
     def commit(self, index: int, bookmark: bytes, keep_from: int) -> None:
+        db = self._writer()
         with storage_errors("writing", self._path):
-            _commit(self._database.writer, index, bookmark, keep_from if keep_from != self._kept_from else 0)
+            _commit(db, index, bookmark, keep_from if keep_from != self._kept_from else 0)
             self._kept_from = keep_from
             self._database.bound_wal()
 

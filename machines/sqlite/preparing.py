@@ -93,6 +93,7 @@ class Preparation:
         db = self._open()
 
         def collate(first: str, second: str) -> int:
+            db.has_called_out = True
             try:
                 return compare(first, second)
             except Exception as error:
@@ -110,6 +111,7 @@ class Preparation:
     def load_extension(self, path: str, /, **options: Any) -> None:
         self.enable_load_extension(True)
         sqlite3.Connection.load_extension(self._open(), path, **options)
+        self._open().has_extension = True
 
     def _defining(self, name: str) -> Connection:
         if name.lower() in REPLACED | _COMPARING or name.lower().startswith(OWN_PREFIX):
@@ -134,6 +136,7 @@ def _reporting(db: Connection, name: str, function: Callable[..., Any]) -> Calla
     """Wrap a function so that its error is kept. ``sqlite3`` would only say that some function has raised."""
 
     def call(*arguments: object) -> Any:
+        db.has_called_out = True
         try:
             return function(*arguments)
         except MemoryError:  # This is the node's own trouble, so it must not reject the proposal.

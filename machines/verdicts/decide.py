@@ -44,6 +44,8 @@ class Tally(NamedTuple):
     abandoned: Collection[int] = ()
     abandoned_at: int = 0
     """The index of the latest abandonment. Compaction may have taken its entry out of ``abandoned``."""
+    on_leader: bool = False
+    """Whether only the leader runs the program. The program then cannot cause a tie, so a copy ends it for good."""
 
 
 class Settle(NamedTuple):
@@ -163,7 +165,8 @@ def _on_tie(tally: Tally, index: int, camps: list[Camp], failed: Camp, voted: Ca
     verdict: Settle | Split | Abandoned = Settle(
         _outcomes(tally, _reference(index, winners), index, firm=False), False, ()
     )
-    if len(camps) > 1 and tally.same_build and answered.issuperset({*configuration.voters, *configuration.outgoing}):
+    have_all_answered = answered.issuperset({*configuration.voters, *configuration.outgoing})
+    if len(camps) > 1 and tally.same_build and have_all_answered and not tally.on_leader:
         sides = " and on ".join(sorted(", ".join(sorted(side)) for side in (*camps, failed) if side))
         verdict = Split(f"{subject_of(index, tally.scans)} differs on {sides}")
     # If a sound voter cannot replay a recorded entry, abandon the entry, unless a caller may have its result already.

@@ -159,6 +159,7 @@ class Decider(Part):
             term_start=raft.term_start_index,
             scans=self._lookahead.scans,
             abandoned_at=self._lookahead.abandoned_at,
+            on_leader=self._lookahead.record.on_leader,
         )
 
     def _follow(self, decision: Decision, tally: Tally) -> bool:

@@ -21,7 +21,7 @@ from ...raft.node.apply.verdicts import Admitted
 from ...raft.node.waiters.proposals import ProposalSink
 from ...storage.directory.identity import DataDirectory
 from ..applying.features import common
-from ..applying.program import FLOOR_RULES
+from ..applying.program import FLOOR_RULES, Abilities
 from .parts import Part, Shared
 from .recorder import Recorder
 from .sequencer import Sequencer
@@ -149,7 +149,7 @@ class ProgramGate(Part):
         if earlier is None:
             # If the log already has proposals, ``apply_on="leader"`` is admitted by a second record. The nodes take
             # that change as their signal to compact the log.
-            on_leader = all(each.on_leader for each in known) and not self._staging.last_proposal
+            on_leader = self._all_ask_for(on_leader=True) and not self._staging.last_proposal
             return Admitted(self.version, common(features), min(libraries), rules, votes, on_leader)
         on_leader = earlier.on_leader != self._switches(earlier)
         # Admit no new kind or field while a member is absent, or a migration that it may need is pending.
@@ -166,8 +166,22 @@ class ProgramGate(Part):
 
     # -- where apply runs ---------------------------------------------------------------------------
 
+    def asks_for_leader(self, program: Abilities) -> bool:
+        """Until ``cluster upgrade``, a program without ``apply_on`` asks for what an existing cluster has.
+
+        Its ``apply`` may fill a cache on every node, which nothing can detect, so an operator must be told first.
+        """
+        record = self._lookahead.record
+        if not program.by_default or self._loop.applier.cluster.level >= MACHINE_RULES_LEVEL:
+            return program.on_leader
+        return self._is_new() if record.admitted is None else record.on_leader
+
+    def switches_at_upgrade(self) -> bool:
+        known = self._members.known().values()
+        return all(each.on_leader for each in known) and not self._all_ask_for(on_leader=True)
+
     def _all_ask_for(self, *, on_leader: bool) -> bool:
-        return all(each.on_leader == on_leader for each in self._members.known().values())
+        return all(self.asks_for_leader(each) == on_leader for each in self._members.known().values())
 
     def _switches(self, admitted: Admitted, *, is_kept: bool = False) -> bool:
         """Whether to switch where ``apply`` runs. Split replicas could not replay SQL, so they await ``keep``."""

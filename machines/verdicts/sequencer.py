@@ -109,6 +109,7 @@ class Sequencer(Part):
             self._checker.trial_orders(),
             raft.options.entry_bytes_max,
             lambda: loop.now() < ends_at,
+            keeps=not loop.is_sole_voter(),
         )
         staging.try_out(trial, partial(self._tried, trial, began, self._refusals, switch_index))
 

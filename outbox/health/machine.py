@@ -42,7 +42,7 @@ def of_machine(facts: Facts) -> Iterator[Finding]:
         yield found("split", message, after_split(on_leader=record.on_leader))
     if facts.unmet_switch is not None:
         why, remedy = facts.unmet_switch
-        yield found("switch-waits", f'all members have apply_on="leader", but each still runs apply: {why}', remedy)
+        yield found("switch-waits", f'all members ask for apply_on="leader", but each still runs apply: {why}', remedy)
 
 
 def remedy_for_stall(facts: Facts) -> str:

@@ -69,7 +69,7 @@ async def test_a_voter_that_only_lags_counts(tmp_path):
         write(db, context, text)
 
     def slow(path):
-        return SqliteMachine(path, schema=SCHEMA, apply=hang)
+        return SqliteMachine(path, schema=SCHEMA, apply=hang, apply_on="all")
 
     async with Fleet(slow, first, first, on_disk=True, folder=tmp_path) as fleet:
         try:

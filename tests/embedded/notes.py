@@ -25,15 +25,17 @@ def write_at_random(db: Connection, context: ApplyContext, text: str) -> None:
 
 
 def first(path):
-    return SqliteMachine(path, schema=SCHEMA, apply=write)
+    return SqliteMachine(path, schema=SCHEMA, apply=write, apply_on="all")
 
 
 def unique(path):
-    return SqliteMachine(path, schema=SCHEMA, apply=write, migrations=["CREATE UNIQUE INDEX once ON notes (text)"])
+    return SqliteMachine(
+        path, schema=SCHEMA, apply=write, migrations=["CREATE UNIQUE INDEX once ON notes (text)"], apply_on="all"
+    )
 
 
 def careless(path):
-    return SqliteMachine(path, schema=SCHEMA, apply=write_at_random)
+    return SqliteMachine(path, schema=SCHEMA, apply=write_at_random, apply_on="all")
 
 
 def three(program, **options) -> Fleet:

@@ -47,7 +47,7 @@ async def test_proposals_rejections_and_reads_are_counted_but_no_replay(machine)
                 await node.propose("INSERT INTO t VALUES (1, 1)")
             found = metrics(node)
             names = ("proposals_total", "rejections_total", "reads_total", "apply_seconds_count")
-            assert [found[name] for name in names] == [3, 1, 1, 3]
+            assert [found[name] for name in names] == [3, 1, 1, 3 if machine is Picky else 6]  # With trials.
             await cluster.restart()
 
 

@@ -20,11 +20,11 @@ UNVERSIONED = ("logic", "fee", "raising", "result")
 
 
 class LeaderStory(Story):
-    """The trait ``leader`` sets ``apply_on="leader"``. With ``free``, the program uses a clock and random values."""
+    """The trait ``leader`` leaves out ``apply_on="all"``. With ``free``, the program uses a clock and random values."""
 
-    def __init__(self, fleet: Fleet, callers: Callers, promises: Promises) -> None:
+    def __init__(self, fleet: Fleet, callers: Callers, promises: Promises, *, switches: bool) -> None:
         super().__init__(fleet, callers, is_harmless=False, stops=False)
-        self._promises = promises
+        self._promises, self._switches = promises, switches
         self._has_all_endings = "ending" in self.release
 
     async def tell(self) -> None:
@@ -32,7 +32,7 @@ class LeaderStory(Story):
             await self._switch_on()
         for _ in range(self._chance.randint(1, 3)):
             await self.act()
-        if self._chance.random() < 0.25:
+        if self._switches and self._chance.random() < 0.25:
             await self._switch_off()
             if self._chance.random() < 0.4:
                 await self._switch_on()

@@ -5,6 +5,7 @@ from collections.abc import Iterable
 from ....machines.applying.applier import ProposalApplier
 from ....machines.applying.trials import run_trial
 from ....machines.hosts.staging import Staging
+from ....machines.sqlite.machine import SqliteMachine
 from ....machines.sqlite.recording import replay
 from ....machines.verdicts.checker import Checker
 from ....machines.verdicts.decide import _on_tie, decide
@@ -91,6 +92,15 @@ MUTANTS: dict[Mutant, int] = {
         "if recalled is None and self._recorded is not None:",
         "if False:",
     ): 1000000,
+    _on_leader(
+        "a kept trial is committed although only a part has come back",
+        SqliteMachine._writer,
+        "if self._trial.is_complete",
+        "if True",
+    ): 2000000,
+    _on_leader(
+        "a kept trial is rolled back without replaying what has come back", SqliteMachine._writer, "in matched", "in ()"
+    ): 2000000,
     _on_leader("an entry lacks its commands", run_trial, "script, applier.enqueued", "script, ()"): 1000000,
     _on_leader(
         "the id of a proposal that has raised is forgotten",

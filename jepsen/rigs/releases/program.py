@@ -167,7 +167,7 @@ def on_disk(path: Path) -> SqliteMachine[Any, Receipt]:
         migrations=MIGRATIONS,
         digest=own,
         on_connect=lambda db: db.create_function("echo", 1, partial(echo, path.stem)),
-        apply_on="leader" if "leader" in TRAITS else "all",
+        apply_on=None if "leader" in TRAITS else "all",
     )
 
 

@@ -27,6 +27,8 @@ from .story import Story, until
 
 LEADER_SEEDS_FROM = 1_000_000
 """Seeds from here on test ``apply_on="leader"``. They have their own range, so that lower seeds keep their stories."""
+DEFAULT_SEEDS_FROM = 2_000_000
+"""From here on, no program ever sets ``apply_on``."""
 SCAN_EVERY_S = 10
 """In place of the product's ten minutes, which would take most of a seed's time."""
 TIMING: dict[str, Any] = {"heartbeat_s": 0.125, "election_timeout_s": 0.5}
@@ -40,7 +42,8 @@ def run(seed: int, history: History) -> None:
         tempfile.TemporaryDirectory(prefix="fencepost-releases-", dir=_MEMORY if _MEMORY.is_dir() else None) as folder,
         patch.object(scans, "SCAN_EVERY_NS", SCAN_EVERY_S * SECOND),
     ):
-        draw = _draw_leader_story if seed >= LEADER_SEEDS_FROM else _draw_story
+        leading = partial(_draw_leader_story, switches=seed < DEFAULT_SEEDS_FROM)
+        draw = leading if seed >= LEADER_SEEDS_FROM else _draw_story
         simulate(_run(partial(draw, Random(f"releases {seed}"), history, Path(folder))), seed=seed)
 
 
@@ -82,8 +85,8 @@ def _draw_story(chance: Random, history: History, folder: Path) -> tuple[Fleet, 
     return fleet, callers, Story(fleet, callers, is_harmless=is_harmless, stops=stops)
 
 
-def _draw_leader_story(chance: Random, history: History, folder: Path) -> tuple[Fleet, Callers, Story]:
-    birth = chance.choice([["leader", "free"]] * 3 + [[], ["random"]])
+def _draw_leader_story(chance: Random, history: History, folder: Path, switches: bool) -> tuple[Fleet, Callers, Story]:
+    birth = chance.choice([["leader", "free"]] * 3 + [[], ["random"]] * switches)
     traits = frozenset(["stamps", *birth, *(each for each in ("raising", "ending", "timer") if chance.random() < 0.5)])
     history.causes |= traits
     size, options = chance.choice([3, 3, 5]), _draw_options(chance, history)
@@ -91,7 +94,7 @@ def _draw_leader_story(chance: Random, history: History, folder: Path) -> tuple[
     fleet.note(f"{size} nodes with {sorted(traits)} and {options}")
     fleet.majorities = promises = Promises(history, asyncio.get_running_loop().time, may_split="random" in traits)
     callers = Callers(fleet, poison_share=0.08)
-    return fleet, callers, LeaderStory(fleet, callers, promises)
+    return fleet, callers, LeaderStory(fleet, callers, promises, switches=switches)
 
 
 async def _run(draw: Callable[[], tuple[Fleet, Callers, Story]]) -> None:

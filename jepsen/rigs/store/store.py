@@ -100,7 +100,7 @@ def main() -> None:
         apply=apply,
         migrations=migrations,
         digest=digest,
-        apply_on="leader" if ON_LEADER else "all",
+        apply_on=None if ON_LEADER else "all",
     )
     node = Node(asked.config, machine)
 

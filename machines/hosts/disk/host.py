@@ -139,7 +139,7 @@ class DiskHost:
         )
 
     def apply(self, job: Job, done: Callable[[Batch], None]) -> None:
-        self._run(*self._room.paced(partial(self.state.apply_batch, job), done))
+        self._run(*self._room.paced(partial(self.state.apply_batch, job), done), is_batch=True)
 
     def try_out(self, trial: Trial, done: Callable[[Tried], None]) -> None:
         self._run(partial(self.state.try_out, trial), done)
@@ -237,13 +237,19 @@ class DiskHost:
 
     # -- the thread ---------------------------------------------------------------------------------
 
-    def _run(self, work: Callable[[], Any], done: Callable[[Any], None] = lambda result: None) -> None:
+    def _run(
+        self, work: Callable[[], Any], done: Callable[[Any], None] = lambda result: None, *, is_batch: bool = False
+    ) -> None:
         """``done`` gets the result, or an error that the node survives. After any other error, no job runs."""
-        loop, state = self._site.loop, self.state
+        loop, state, engine = self._site.loop, self.state, self.applier.program.engine
 
         def job() -> Any:
             try:
-                return None if state.closing else work()
+                if state.closing:
+                    return None
+                if engine is not None and not is_batch:
+                    engine._end_trial()
+                return work()
             except SnapshotFailed as error:
                 return error
             except BaseException:

@@ -108,7 +108,9 @@ def store(*, refuses: bool):
 @simulated
 async def test_an_only_node_that_rebuilds_its_file_reports_a_rejection_that_is_now_applied(compare):
     def release(**logic):
-        return lambda path: SqliteMachine(path, schema="CREATE TABLE orders (a)", apply=store(**logic), compare=compare)
+        return lambda path: SqliteMachine(
+            path, schema="CREATE TABLE orders (a)", apply=store(**logic), compare=compare, apply_on="all"
+        )
 
     async def rebuild(program):
         await fleet.stop("n1")

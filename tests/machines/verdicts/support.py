@@ -4,6 +4,7 @@ import asyncio
 import sqlite3
 from collections import Counter
 from contextlib import closing
+from functools import partial
 
 from fencepost import ApplyContext, SqliteMachine
 from fencepost.raft.core.entry import EntryKind
@@ -40,12 +41,14 @@ def stock(db):
 class Stores(Fleet):
     """Counts the copies that each node installs."""
 
+    apply_on = "all"
+
     def __init__(self, *applies, **options):
         self.copies = Counter()
         super().__init__(*map(self.release, applies), on_disk=True, **options)
 
     def release(self, apply, **arguments):
-        copies = self.copies
+        copies, arguments = self.copies, {"apply_on": self.apply_on} | arguments
 
         class Counting(SqliteMachine):
             def _replace(self, draft):
@@ -83,7 +86,7 @@ class Stores(Fleet):
         """Let the machine's thread end each job that long after executing it. Returns a function that ends this."""
         host, loop = self.nodes[name]._started.server.staging.host, asyncio.get_running_loop()
         run = host._run
-        host._run = lambda work, done=id: run(work, lambda result: loop.call_later(seconds, done, result))
+        host._run = lambda work, done=id, **named: run(work, partial(loop.call_later, seconds, done), **named)
         return lambda: delattr(host, "_run")
 
     async def copied(self, name, times=1):

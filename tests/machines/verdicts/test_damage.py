@@ -17,7 +17,7 @@ from ...waiting import eventually_async
 from ..disk.support import pass_time, simulated
 from .support import Stores, add, stock
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("either_mode")]
 
 ITEMS = {f"item-{number}-".ljust(100, "x"): 1000 + number for number in range(300)}
 TARGET = list(ITEMS)[150]
@@ -264,7 +264,9 @@ async def test_the_checksums_name_the_node_whose_bit_has_flipped(monkeypatch, ca
         await fleet.copied(name)
         await fleet.start()
         await pass_time(2)
-        assert ((await fleet.stocks())[TARGET], await fleet.findings()) == (ITEMS[TARGET] + 1, {})
+        # What a leader has computed from the wrong value is abandoned, and the repeat of its id then succeeds.
+        expected = ["abandoned"] if fleet.apply_on is None and name == "n1" else []
+        assert ((await fleet.stocks())[TARGET], list(await fleet.findings())) == (ITEMS[TARGET] + 1, expected)
         assert "does not have its checksum" in caplog.text
 
 

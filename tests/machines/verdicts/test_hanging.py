@@ -11,7 +11,7 @@ from ...waiting import eventually_async
 from ..disk.support import pass_time, simulated
 from .support import Stores, corrected
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("either_mode")]
 
 KEPT_MAX = 4
 WRITES = 40
@@ -30,7 +30,7 @@ async def write_while_n3_hangs(fleet, window, last="tea"):
     server = fleet.nodes["n3"]._started.server
     server.raft.options = replace(server.raft.options, window_entries=window)
     host, jobs = server.staging.host, []
-    host._run = lambda *job: jobs.append(job)
+    host._run = lambda *job, **named: jobs.append((job, named))
     for item in ["tea"] * (WRITES - 1) + [last]:
         await fleet.nodes["n1"].propose(item)
         await pass_time(0.3)  # Each outcome gets a record of its own.
@@ -40,8 +40,8 @@ async def write_while_n3_hangs(fleet, window, last="tea"):
 
     def go_on():
         del host._run
-        for job in jobs:
-            host._run(*job)
+        for job, named in jobs:
+            host._run(*job, **named)
 
     return go_on
 

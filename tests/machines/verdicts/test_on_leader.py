@@ -5,6 +5,7 @@ import errno
 import itertools
 import sqlite3
 import uuid
+from collections import Counter
 from contextlib import aclosing
 
 import pytest
@@ -21,10 +22,14 @@ from fencepost import (
     SnapshotFailed,
     SqliteMachine,
 )
+from fencepost.api.cluster import UpgradeCluster
+from fencepost.api.handlers import levels
 from fencepost.api.machine import GetMachine, KeepState, UpgradeMachine
 from fencepost.api.proposals.envelope import RECORDED_HEAD, decode_recorded
+from fencepost.machines.sqlite import machine
 from fencepost.testing import StateMachineFaulty, check_state_machine
 
+from ...embedded.upgrades import cli
 from ...waiting import eventually_async
 from ..disk.support import pass_time, simulated
 from .support import SCHEMA, Stores, add, corrected, stock
@@ -60,7 +65,7 @@ class Leaders(Stores):
         RUNS.clear()
         super().__init__(*[apply] * nodes, **options)
 
-    def release(self, apply, apply_on="leader", **arguments):
+    def release(self, apply, apply_on=None, **arguments):
         return super().release(apply, apply_on=apply_on, **arguments)
 
     async def head(self):
@@ -355,6 +360,51 @@ async def test_an_edited_follower_loses_a_tie():
         assert await fleet.stocks() == {"tea": 2}
 
 
+@pytest.mark.parametrize("nodes", [2, 3])
+@simulated
+async def test_files_that_are_each_edited_in_another_way_tie_and_are_not_split(nodes):
+    async with Leaders(nodes) as fleet:
+        await fleet.transfer_leadership("n1")
+        await fleet.nodes["n1"].propose("tea")
+        await pass_time(5)
+        for price, name in enumerate(fleet.names, 100):
+            fleet.alter(name, f"UPDATE stock SET count = {price}")
+        await fleet.nodes["n1"].propose("milk", id="a", timeout_s=100)
+        await pass_time(30)
+        assert (await fleet.stocks())["tea"] in (100, 101, 102)
+        assert list(await fleet.findings()) == ["overruled"]
+
+
+# -- keeping the trial ------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(("nodes", "replayed"), [(1, {"n1": 3}), (3, {"n2": 3, "n3": 3})])
+@simulated
+async def test_a_leader_commits_its_trial_if_others_replay_it(nodes, replayed, monkeypatch):
+    counts, replay = Counter(), machine.replay
+    monkeypatch.setattr(machine, "replay", lambda db, script: (counts.update([db.path.stem]), replay(db, script)))
+    async with Leaders(nodes) as fleet:
+        await fleet.transfer_leadership("n1")
+        await outcomes(fleet.nodes["n1"], "tea", "rejected", "tea", "total")
+        assert (await fleet.stocks(), counts) == ({"tea": 2, "total": 1}, replayed)
+
+
+@simulated
+async def test_a_kept_trial_that_is_never_committed_leaves_nothing():
+    async with Leaders() as fleet:
+        await fleet.transfer_leadership("n1")
+        await fleet.nodes["n1"].propose("tea")
+        fleet.partition("n1")
+        asked = asyncio.ensure_future(fleet.nodes["n1"].propose("lost", timeout_s=1))
+        await eventually_async(lambda: "lost" in RUNS)
+        assert await fleet.nodes["n1"].read(stock, consistency="stale") == {"tea": 1}
+        await fleet.nodes["n1"].snapshot()
+        await asyncio.gather(asked, return_exceptions=True)
+        await fleet.nodes["n2"].propose("milk", id="a")
+        fleet.heal()
+        assert (await fleet.stocks(), fleet.copies) == ({"tea": 1, "milk": 1}, {})
+
+
 # -- damage -----------------------------------------------------------------------------------------
 
 
@@ -481,6 +531,50 @@ async def test_a_cluster_switches_when_its_last_member_asks_and_a_new_member_run
         assert (await fleet.stocks(), RUNS) == ({"tea": count}, [])
 
 
+async def test_the_default_switches_a_cluster_of_the_previous_release_at_its_upgrade_which_says_so(monkeypatch):
+    monkeypatch.setattr(levels, "SUPPORTED_LEVEL", 8)
+    fleet = Leaders()
+    fleet.programs = dict.fromkeys(fleet.programs, fleet.release(plain, "all"))
+    async with fleet:
+        await fleet.nodes["n1"].propose("tea")
+        monkeypatch.undo()
+        assert "note" not in await cli(fleet, "cluster", "upgrade", "--dry-run")
+        await fleet.deploy(fleet.release(plain), *fleet.names)
+        await fleet.nodes["n1"].propose("milk")
+        assert (await fleet.stocks(), RUNS.count("milk")) == ({"tea": 1, "milk": 1}, 3)
+        status = await fleet.ask(GetMachine())
+        assert (status.admitted.rules, {each.apply_on for each in status.members}) == (3, {"all"})
+        assert await fleet.findings() == {}
+        for words in (["--dry-run"], []):
+            assert (await cli(fleet, "cluster", "upgrade", *words)).startswith("note: after the upgrade, only the")
+        await fleet.nodes["n1"].propose("rum")
+        assert (len(await fleet.stocks()), RUNS.count("rum"), await fleet.mode()) == (3, 1, "leader")
+        assert "note" not in await cli(fleet, "cluster", "upgrade")
+
+
+@simulated
+async def test_leaving_the_option_out_before_the_upgrade_does_not_switch_back(monkeypatch):
+    monkeypatch.setattr(levels, "SUPPORTED_LEVEL", 8)
+    fleet = Leaders()
+    fleet.programs = dict.fromkeys(fleet.programs, fleet.release(careless, "leader"))
+    async with fleet:
+        await fleet.nodes["n1"].propose("tea")
+        await fleet.deploy(fleet.release(careless), *fleet.names)
+        await pass_time(3)
+        await fleet.nodes["n1"].propose("tea")
+        assert (len(await fleet.notes()), (await fleet.ask(UpgradeCluster(dry_run=True))).moves_apply) == (2, False)
+
+
+@pytest.mark.parametrize(("of_machine", "of_node"), [({"compare": False}, {}), ({}, {"on_error": "stop"})])
+@simulated
+async def test_options_of_the_other_mode_imply_it(of_machine, of_node):
+    fleet = Leaders(**of_node)
+    fleet.programs = dict.fromkeys(fleet.programs, fleet.release(plain, **of_machine))
+    async with fleet:
+        await fleet.nodes["n1"].propose("tea")
+        assert (await fleet.stocks(), RUNS, await fleet.mode()) == ({"tea": 1}, ["tea"] * 3, "all")
+
+
 @simulated
 async def test_a_new_cluster_has_the_mode_while_a_founder_is_absent():
     fleet = Leaders()
@@ -536,13 +630,15 @@ def test_options_that_do_not_fit_are_refused(options, tmp_path):
 
 @simulated
 async def test_stopping_at_an_error_is_refused():
+    fleet = Leaders(1, on_error="stop")
+    fleet.programs = {"n1": fleet.release(careless, "leader")}
     with pytest.raises(ConfigurationError, match="apply_on"):
-        async with Leaders(1, on_error="stop"):
+        async with fleet:
             pass
 
 
 def checked(path):
-    return SqliteMachine(path, schema=SCHEMA, apply=careless, migrations=[stamp_all], apply_on="leader")
+    return SqliteMachine(path, schema=SCHEMA, apply=careless, migrations=[stamp_all])
 
 
 def test_the_check_accepts_chance():

@@ -287,7 +287,7 @@ def stamp(db, context):
 
 def in_sqlite(path, migrations=("ALTER TABLE stock ADD note",)):
     schema = "CREATE TABLE stock (item TEXT PRIMARY KEY, count CHECK (count >= 0))"
-    return SqliteMachine(path, schema=schema, apply=add, migrations=migrations)
+    return SqliteMachine(path, schema=schema, apply=add, migrations=migrations, apply_on="all")
 
 
 def test_the_sqlite_machine_passes_with_a_migration():
