@@ -30,7 +30,8 @@ TIMEOUT_S = 30.0
 
 class LogMachine(SqliteMachine[Change, Any]):
     def __init__(self, path: str | os.PathLike[str]) -> None:
-        super().__init__(path, schema=SCHEMA, apply=apply)
+        # This apply is deterministic, and a recorded entry would hold each record twice.
+        super().__init__(path, schema=SCHEMA, apply=apply, apply_on="all")
 
     def __str__(self) -> str:
         return f"Log({self._path})"

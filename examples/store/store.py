@@ -26,4 +26,4 @@ def apply(db: Connection, context: ApplyContext, swap: Swap) -> None:
 
 def machine(path: Path) -> SqliteMachine[Swap, None]:
     schema = "CREATE TABLE store (key TEXT PRIMARY KEY, value TEXT NOT NULL)"
-    return SqliteMachine(path, schema=schema, apply=apply, apply_on="leader")
+    return SqliteMachine(path, schema=schema, apply=apply)

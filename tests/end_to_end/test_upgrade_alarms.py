@@ -9,7 +9,7 @@ import sys
 from collections import Counter
 from contextlib import closing, suppress
 from functools import partial
-from itertools import cycle
+from itertools import cycle, product
 from pathlib import Path
 
 import pytest
@@ -96,16 +96,18 @@ async def each_ending_is_reported_once(folder, kind, names):
     assert set(found.values()) == {1}
 
 
-async def upgrade(cluster, new, old_cli):
+async def upgrade(cluster, new, old_cli, old):
+    """With ``old``, the cluster first goes back to that command once."""
+
     async def healthy_with_leader(node):
         await lead(cluster, node)
         await cluster.all_ready(within_s=60)
         await command(cluster, "check health --strict")
         await asyncio.to_thread(tool, *old_cli, "check", "health", "--strict", cwd=cluster.folder)
 
-    async def restart(node):
+    async def restart(node, program=new):
         assert await cluster.stop(node, within_s=120) == {node: 0}
-        cluster.commands[node] = new
+        cluster.commands[node] = program
         cluster.start(node)
         await command(cluster, f"wait --for node={node}:caught-up --timeout 2m")
 
@@ -113,8 +115,8 @@ async def upgrade(cluster, new, old_cli):
         return not re.search("source init|cluster upgrade", await command(cluster, "status"))
 
     await healthy_with_leader("n1")
-    for node in cluster.nodes:  # Each node leads when it is stopped, and both releases lead each mixture.
-        await restart(node)
+    for program, node in product([new, old, new] if old else [new], cluster.nodes):
+        await restart(node, program)  # Each node leads when it is stopped, and both releases lead each mixture.
         await healthy_with_leader(node)
         await healthy_with_leader("n2" if node == "n1" else "n3")
         await digests_agree(cluster)
@@ -147,7 +149,7 @@ async def stores_end_alike(cluster):
 
     async def is_compared():
         status = json.loads(await command(cluster, "machine status -o json"))
-        assert not any(status["findings"].values())
+        assert (any(status["findings"].values()), status["admitted"]["apply_on"]) == (False, "leader")
         return status["comparison"] and status["comparison"]["confirmed"]
 
     (cluster.folder / "quiet").touch()
@@ -170,7 +172,7 @@ def init_source(cluster):
 async def test_rolling_upgrade_under_load_raises_no_alarm(make_cluster, released, kind, level):
     """A server takes rows from a source, and has a follow-up for each. An embedding program has callers on every node,
     and a machine in memory, a store that gets endings, or an outbox with a source and follow-ups. Once the level has
-    risen, the store also uses a timer and the time in SQL.
+    risen, the store also uses a timer and the time in SQL, and applies on the leader. The machines go back once.
     """
     new = node_command() if kind == "server" else (sys.executable, "-P", str(PROGRAM), kind, str(os.getpid()))
     old_cli, has_source = released(node_command()), kind in ("server", "outbox")
@@ -187,7 +189,7 @@ async def test_rolling_upgrade_under_load_raises_no_alarm(make_cluster, released
             load.create_task(write_orders(cluster.folder, names, stopping))
         await cluster.all_ready(within_s=60)
         checks = load.create_task(watch_health(cluster, [old_cli, node_command()], stopping))
-        await upgrade(cluster, new, old_cli)
+        await upgrade(cluster, new, old_cli, level == FLOOR_LEVEL and not has_source and released(new))
         stopping.set()
 
     if kind == "store":

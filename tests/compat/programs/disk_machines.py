@@ -83,7 +83,7 @@ def reads_the_process_id(path):
     def apply(db: sqlite3.Connection, context: ApplyContext, seat: int) -> None:
         db.execute("INSERT INTO seats (seat, payment) VALUES (?, ?)", (seat, os.getpid()))
 
-    return SqliteMachine(path, schema=SCHEMA, apply=apply)
+    return SqliteMachine(path, schema=SCHEMA, apply=apply, apply_on="all")
 
 
 class Total(DiskStateMachine):

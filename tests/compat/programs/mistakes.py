@@ -126,7 +126,7 @@ async def split_replicas():
         def apply(db, context: ApplyContext, word: str) -> None:
             add(db, context, Path(path).stem)
 
-        return SqliteMachine(path, schema=SCHEMA, apply=apply, compare=True)
+        return SqliteMachine(path, schema=SCHEMA, apply=apply, compare=True, apply_on="all")
 
     async def is_split():
         return bool((await client.call("machine.status", {}, leader=True))["findings"]["split"])

@@ -5,6 +5,9 @@ from fencepost.embedded.log.tables import SCHEMA
 from fencepost.machines.machine_codecs import codecs_of
 from fencepost.machines.sqlite.statements import fingerprint
 
+from ...machines.disk.support import simulated
+from .support import logs
+
 
 def test_proposals_have_these_bytes_results_and_rows(tmp_path):
     (log := Log(tmp_path / "log.db")._machine).open()
@@ -33,3 +36,11 @@ def test_proposals_have_these_bytes_results_and_rows(tmp_path):
         [("c", 1)],
     ]
     assert fingerprint(SCHEMA).hex() == "ff2a7657e376cfa3b43a952146994856"
+
+
+@simulated
+async def test_an_entry_holds_its_record_once():
+    async with logs(1) as cluster:
+        await cluster.machines["n1"].append(b"a record")
+        log = cluster.nodes["n1"]._started.server.raft.log
+        assert sum(entry.data.count(b"a record") for entry in log.slice(1, log.last_index)) == 1
