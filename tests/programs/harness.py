@@ -112,7 +112,7 @@ class Nodes:
         voters = ",".join(f"{name}={each['peer']}" for name, each in self.addresses.items())
         for name in NODES:
             options = ("--cluster-id", "program", "--node", name, "--nodes", voters, "--schema", "schema.sql")
-            await self.command("machine", "import", "original.db", name, *options)
+            await self.command("machine", "import", "original.db", name, *options, "--pragma", "foreign_keys=on")
 
     def start(self, name: str, release: int) -> None:
         line = [sys.executable, _PROCESS, self.program, "serve", name, str(release), self.apply_on]

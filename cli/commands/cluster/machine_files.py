@@ -14,6 +14,7 @@ from ....base.settings import parse_name
 from ....base.token import FIRST_INCARNATION
 from ....machines.sqlite.pragmas import Pragmas, as_argument, parse
 from ....machines.sqlite.statements import fingerprint
+from ....machines.sqlite.transfer.advice import KEYS, STATE_KEYS
 from ....machines.sqlite.transfer.backups import check_target, export, extract
 from ....machines.sqlite.transfer.importing import Import, first_contents, first_label
 from ....machines.sqlite.transfer.original import Original
@@ -53,7 +54,8 @@ from .snapshot import SAVE_TIMEOUT_S, load_on_connect, on_connect_option, open_s
     "--pragma",
     metavar="NAME=VALUE",
     multiple=True,
-    help="A pragma of the program's SqliteMachine, such as foreign_keys=off. Repeat it for each.",
+    help="A pragma of the program's SqliteMachine, such as foreign_keys=off. Repeat it for each. foreign_keys must be "
+    "stated if a key has an action, such as ON DELETE CASCADE.",
 )
 @on_connect_option
 @incarnation_option
@@ -142,6 +144,10 @@ def _listed(session: Session, findings: list[Finding]) -> list[dict[str, str]]:
 
 
 def _refusal(found: Import, file: Path, *, force: bool) -> CheckFailed | None:
+    if any((each.severity, each.where) == ("error", f"pragma {KEYS}") for each in found.findings):
+        # Ask this first, because some of the other findings hold only with foreign keys on.
+        question = f"say whether the program of {file} has foreign keys on; nothing was written"
+        return CheckFailed(question, next_step=STATE_KEYS)
     severities = {each.severity for each in found.findings}
     remedy = "correct a copy of the database, and import that"
     if "error" in severities:

@@ -1,6 +1,7 @@
 """Says which pragmas change what a schema does. A file does not record those that its program has set."""
 
 from collections.abc import Iterator
+from typing import NamedTuple
 
 from ..pragmas import DEFAULTS, LIKE, as_argument
 from ..statements import written_tokens
@@ -8,10 +9,26 @@ from .plain import PlainDatabase
 
 NAMED_MAX = 3
 _OBJECTS = "SELECT type, name, upper(tbl_name), sql FROM sqlite_master WHERE sql NOT NULL ORDER BY rowid"
+_WITH_ACTIONS = """SELECT t.name FROM sqlite_master t, pragma_foreign_key_list(t.name) k
+    WHERE t.type = 'table' AND t.rootpage
+    AND (k.on_delete NOT IN ('NO ACTION', 'RESTRICT') OR k.on_update NOT IN ('NO ACTION', 'RESTRICT')) ORDER BY t.rowid"""
+
+KEYS = "foreign_keys"
+"""The only pragma whose default in a ``SqliteMachine`` is not that of plain SQLite."""
+STATE_KEYS = (
+    f"if your program runs PRAGMA foreign_keys = ON, as Django does, add --pragma {KEYS}=on, which is the default of "
+    f"SqliteMachine. Otherwise they were off, as in plain SQLite and SQLAlchemy, and no key was checked or acted on: "
+    f"add --pragma {KEYS}=off, and give SqliteMachine {as_argument({KEYS: False})}"
+)
 
 
-def that_matter(db: PlainDatabase) -> Iterator[tuple[str, str]]:
-    """The name of each pragma, and the advice about it."""
+class Advice(NamedTuple):
+    pragma: str
+    text: str
+    must_be_stated: bool = False
+
+
+def that_matter(db: PlainDatabase) -> Iterator[Advice]:
     rows = db.execute(_OBJECTS).fetchall()
     objects = [(kind, name, f" {' '.join(written_tokens(sql)).upper()} ") for kind, name, _, sql in rows]
 
@@ -20,11 +37,12 @@ def that_matter(db: PlainDatabase) -> Iterator[tuple[str, str]]:
             name for kind, name, words in objects if kind in kinds and any(f" {each} " in words for each in phrases)
         ]
 
-    if children := having(("table",), "REFERENCES"):
-        effect = f"foreign keys are enforced in {_listed(children)}"
-        if changed := having(("table",), "CASCADE", "SET NULL", "SET DEFAULT"):
-            effect += f", and a DELETE, UPDATE or REPLACE of a parent can delete or change rows of {_listed(changed)}"
-        yield _advice("foreign_keys", effect, "never turned them on")
+    # A key without an action can only reject a write, which the program notices. An action changes rows in silence.
+    if changed := [name for (name,) in db.execute(_WITH_ACTIONS)]:
+        effect = f"a DELETE, UPDATE or REPLACE of a parent deletes or changes rows of {_listed(changed)}"
+        yield Advice(KEYS, f"with foreign keys on, {effect}; the file does not say whether they were on", True)
+    elif children := having(("table",), "REFERENCES"):
+        yield _advice(KEYS, f"foreign keys are enforced in {_listed(children)}", "never turned them on")
 
     # A trigger can come to fire itself only if it names a table that has triggers.
     watched = {table.upper() for kind, _, table, _ in rows if kind == "trigger"}
@@ -46,7 +64,8 @@ def _listed(names: list[str]) -> str:
     return ", ".join(names[:NAMED_MAX]) + (f" and {len(names) - NAMED_MAX} more" if names[NAMED_MAX:] else "")
 
 
-def _advice(name: str, effect: str, habit: str) -> tuple[str, str]:
+def _advice(name: str, effect: str, habit: str) -> Advice:
     other = not DEFAULTS[name]
     option = f"--pragma {name}={'on' if other else 'off'}"
-    return name, f"{effect}; if your program {habit}, import with {option}, and pass {as_argument({name: other})}"
+    remedy = f"import with {option}, and pass {as_argument({name: other})}"
+    return Advice(name, f"{effect}; if your program {habit}, {remedy}")

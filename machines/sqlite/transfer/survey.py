@@ -79,7 +79,9 @@ def survey(db: PlainDatabase, on_connect: OnConnect | None, pragmas: Pragmas) ->
     finally:
         writer.dispose()
     findings += _rows(db, has_keys=writer.pragmas["foreign_keys"])
-    findings += [Finding("note", f"pragma {name}", why) for name, why in that_matter(db) if name not in pragmas]
+    for name, why, must_be_stated in that_matter(db):
+        if name not in pragmas:
+            findings.append(Finding("error" if must_be_stated else "note", f"pragma {name}", why))
     for name in dict.fromkeys((*trial.stand_ins.names, *db.stand_ins.names)):
         findings.append(Finding("note", "schema", f"the program's on_connect must provide {name}"))
     if db.value("SELECT count(*) FROM sqlite_master WHERE name GLOB 'sqlite_stat*'"):

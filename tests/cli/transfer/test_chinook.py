@@ -92,8 +92,8 @@ async def test_the_export_equals_the_same_changes_on_a_plain_file(tmp_path, data
     try:
         for name in shops.peers:
             options = "--cluster-id", "shop", "--node", name, "--nodes", nodes, "--schema", "schema.sql"
-            found = (await shops.cli("machine", "import", str(original), name, *options))["findings"]
-            assert [(each["severity"], each["where"]) for each in found] == [("note", "pragma foreign_keys")]
+            found = await shops.cli("machine", "import", str(original), name, *options, "--pragma", "foreign_keys=on")
+            assert found["findings"] == []
             await shops.start(name)
         for turn in range(ROUNDS):
             for name in shops.peers:  # Each node has caught up.

@@ -22,16 +22,38 @@ def notes(file, *more):
 
 def test_import_says_which_matter_and_what_to_pass(tmp_path):
     listed = notes(file := database(tmp_path / "a.db", SHOP))
-    assert listed["pragma foreign_keys"].endswith(
-        "change rows of orders; if your program never turned them on, import with --pragma foreign_keys=off, and pass "
-        'pragmas={"foreign_keys": False}'
-    )
+    assert "deletes or changes rows of orders;" in listed["pragma foreign_keys"]
     assert "can affect touch;" in listed["pragma recursive_triggers"]
     assert "in customers;" in listed["pragma case_sensitive_like"]
     assert "broken references: 1" in listed["table orders"]
     stated = notes(file, "--pragma", "Foreign_Keys = OFF", "--pragma", "recursive_triggers=0,case_sensitive_like=true")
     assert stated == {}
     assert notes(database(tmp_path / "b.db")) == {}
+
+
+def parent_and(tmp_path, child):
+    return database(tmp_path / "a.db", f"CREATE TABLE parent (id INTEGER PRIMARY KEY); CREATE TABLE child ({child})")
+
+
+@pytest.mark.parametrize(
+    "action", ["ON DELETE CASCADE", "on update /* ! */ cascade", "ON DELETE SET NULL", "ON UPDATE SET DEFAULT"]
+)
+def test_a_key_with_an_action_needs_the_pragma(tmp_path, action):
+    file, schema = parent_and(tmp_path, f"a REFERENCES parent, b REFERENCES parent {action}"), tmp_path / "schema.sql"
+    for more in (), ("--force",), ("--dry-run",), ("--pragma", "recursive_triggers=on"):
+        said = found(file, tmp_path / "n1", "--schema", schema, *more, exits=8)
+        assert "error: pragma foreign_keys: with foreign keys on, a DELETE" in said
+        assert 'add --pragma foreign_keys=off, and give SqliteMachine pragmas={"foreign_keys": False}' in said
+        assert "add --pragma foreign_keys=on" in said
+        assert not (tmp_path / "n1").exists() and not schema.exists()
+
+
+@pytest.mark.parametrize("child", ["a REFERENCES parent", "cascade REFERENCES parent ON DELETE RESTRICT"])
+def test_a_key_that_can_only_reject_a_write_gets_a_note(tmp_path, child):
+    assert (
+        "note: pragma foreign_keys: foreign keys are enforced in child; if your program never turned them on, import "
+        'with --pragma foreign_keys=off, and pass pragmas={"foreign_keys": False}'
+    ) in found(parent_and(tmp_path, child), tmp_path / "n1")
 
 
 @pytest.mark.parametrize("words", ["foreign_keys", "foreign_keys=of", "cache_size=1", "foreign_keys=1,FOREIGN_KEYS=0"])
@@ -52,8 +74,17 @@ def test_imports_with_other_pragmas_are_told_apart(tmp_path):
         assert all(" ".join(more) in line for line in said.splitlines() if line.startswith("  fencepost"))
         return decode_identity(path := tmp_path / name / "identity", path.read_bytes()).origin
 
-    file = database(tmp_path / "a.db", SHOP)
+    file = database(tmp_path / "a.db", SHOP.replace("ON DELETE CASCADE", ""))
     assert origin("a") == origin("b", "--pragma", "foreign_keys=on") != origin("c", "--pragma", "foreign_keys=off")
+
+
+@pytest.mark.slow
+async def test_a_program_that_had_keys_on_passes_nothing_and_keeps_its_cascade(tmp_path):
+    file, schema = database(tmp_path / "a.db", SHOP), tmp_path / "schema.sql"
+    assert "Give it pragmas" not in found(file, tmp_path / "n1", "--pragma", "foreign_keys=on", "--schema", schema)
+    async with cluster_of(schema.read_text(), tmp_path) as cluster:
+        await (node := cluster.nodes["n1"]).propose("DELETE FROM customers")
+        assert await rows(node, "SELECT * FROM orders") == [(9,)]
 
 
 @pytest.mark.slow
