@@ -10,7 +10,7 @@ from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
-from typing import Any
+from typing import Any, Literal
 
 from google_crc32c import extend as extend_crc
 from google_crc32c import value as crc32c
@@ -29,6 +29,7 @@ KEY_BYTES_MAX = 2048
 """The longest key in a cursor. After a longer one, the cursor counts rows from the last key that did fit."""
 
 Cursor = tuple[str, bytes]
+_PREFIX_BYTES_MAX = 64
 _FIRST = b"\0"
 """The cursor for the start of a table. An empty one would mean the schema if the table's name is empty too."""
 _BITS = f"{OWN_PREFIX}_bits"
@@ -55,12 +56,18 @@ _FITTING = f"""SELECT n - 1 FROM (SELECT count(*) OVER w AS n, sum(size) OVER w 
     WINDOW w AS (ROWS UNBOUNDED PRECEDING)) WHERE total > {SLICE_BYTES} LIMIT 1"""
 
 
+_Value = tuple[bool, Any]
+"""Whether a value is text, and the value. Text is held as bytes."""
+_Key = tuple[_Value, ...]
+_Range = tuple[_Key, _Value | None]
+"""The rows that match the first columns of a key, and whose next column is within a bound, if there is one."""
+
+
 @dataclass(frozen=True, slots=True)
 class _Position:
     """A place in a table. Its rows match ``key`` up to the last value, exceed that one, and omit the first ``skip``."""
 
-    key: tuple[tuple[bool, Any], ...] = ()
-    """Pairs of whether a value is text, and the value. Text is held as bytes."""
+    key: _Key = ()
     skip: int = 0
 
 
@@ -68,8 +75,7 @@ class Scanner:
     def __init__(self, db: Connection) -> None:
         self._db = db
         self._latest: tuple[object, _Rows] | None = None
-        self._end: tuple[str, int | None] | None = None
-        """The table that is being read, and its last rowid when this node began with it."""
+        self._growth: _Growth | None = None
         sqlite3.Connection.create_function(db, _BITS, 1, float.hex)
 
     def scan(self, name: str, after: bytes) -> tuple[int, Cursor | None]:
@@ -79,12 +85,10 @@ class Scanner:
         rows = self._rows_of(name)
         if rows is None or (position := rows.position(after)) is None:
             return _hash([name]), self._start_of(_TABLE_AFTER, name)
-        if after == _FIRST or self._end is None or self._end[0] != name:
-            self._end = name, rows.last_rowid()
+        if after == _FIRST or self._growth is None or self._growth.rows is not rows:
+            self._growth = _Growth(rows)
         count, crc, position = rows.read(position)
-        # Newer rows wait for the next pass. Otherwise a table that grows fast would keep this pass from ever ending.
-        if position and position.key and (end := self._end[1]) is not None and position.key[0][1] > end:
-            position = None
+        position = position and self._growth.skipped(position)
         following = self._start_of(_TABLE_AFTER, name) if position is None else (name, rows.cursor(position))
         return _hash([name, count, crc]), following
 
@@ -104,6 +108,43 @@ class Scanner:
         return self._latest[1]
 
 
+class _Growth:
+    """Skips the rows that were appended during a pass, which a table that grows fast would never let end.
+
+    Rows are appended to a range of keys: to the whole table, to one ``stream`` of the key ``(stream, number)``, or to
+    the keys that begin with ``'event:'``. The scan notes the last value of a range on entering it, and leaves the range
+    once it is past that value. This changes only the next cursor, which the leader chooses, so nodes need not agree.
+    """
+
+    def __init__(self, rows: _Rows) -> None:
+        self.rows, self._count = rows, None if rows.has_key else rows.count()
+        self._ends: dict[_Range, _Value | None] = {}
+        self._turns: list[_Range] = []
+        """The ranges with a bound. A key is in dozens of them, so a slice looks only at the first."""
+
+    def skipped(self, position: _Position) -> _Position | None:
+        """Where the next slice begins, if the last has ended at ``position``. None leaves the table."""
+        if self._count is not None:
+            return position if position.skip < self._count else None
+        rows, key = self.rows, self.rows.key_before(position)
+        whole: list[_Range] = [(key[:at], None) for at in range(len(key))]
+        bounded = dict.fromkeys(
+            (start, bound)
+            for (start, _), value in zip(whole, key, strict=True)
+            for bound in rows.bounds(len(start), value)
+        )
+        turns = [each for each in dict.fromkeys([*self._turns, *bounded]) if each in bounded]
+        self._turns = turns[1:] + turns[:1]
+        ends = self._ends = {each: self._ends[each] for each in (*whole, *turns) if each in self._ends}
+        for start, bound in whole + turns[:1]:
+            if (start, bound) not in ends:
+                ends[start, bound] = rows.last_value(start, bound)
+            elif (end := ends[start, bound]) and rows.is_between(len(start), end, key[len(start)], bound):
+                if _fits(beyond := start if bound is None else (*start, bound)):
+                    return _Position(beyond) if beyond else None
+        return position
+
+
 class _Rows:
     """Reads one table in the order of its key."""
 
@@ -112,18 +153,47 @@ class _Rows:
         index = f"INDEXED BY {quoted(table.index)}" if table.index else "NOT INDEXED"
         self._source = f"main.{quoted(table.name)} t {index}"
         self._key = [(f"t.{quoted(part.column)}", part) for part in table.key]
+        self.has_key = bool(self._key)
         self._shape = crc32c(msgpack.encode([(part.column, part.collation, part.descends) for _, part in self._key]))
         values = [f"t.{quoted(column)}" for column in table.values]
         self._size = _joined([_size_of(value) for value in values], "+")
         self._text = _joined([_text_of(value) for value in values], "|| ',' ||")
         self._rows_max = min(SLICE_ROWS, SLICE_VALUES // len(values))
 
-    def last_rowid(self) -> int | None:
-        """The highest rowid, or None if the table is empty or is not read by its rowids."""
-        if self._table.index or not self._key:
-            return None
-        last: int | None = self._db.own(f"SELECT max({self._key[0][0]}) FROM {self._source}{INTERNAL}").fetchall()[0][0]
-        return last
+    def count(self) -> int:
+        return int(self._db.own(f"SELECT count(*) FROM {self._source}{INTERNAL}").fetchall()[0][0])
+
+    def key_before(self, position: _Position) -> _Key:
+        return self._key_at(replace(position, skip=position.skip - 1)) if position.skip else position.key
+
+    def bounds(self, at: int, value: _Value) -> list[_Value]:
+        """Values just above all that share their high bits or first bytes with this value of column ``at``."""
+        part, (is_text, plain) = self._key[at][1], value
+        # A program's collation could not read these bounds, because they are not valid UTF-8.
+        if part.descends or part.collation not in ("BINARY", "NOCASE") or isinstance(plain, float):
+            return []
+        if isinstance(plain, int):
+            return [(False, plain | (1 << bits) - 1) for bits in range(60, 12, -4)]
+        return [(is_text, plain[:length] + b"\xff\xff") for length in range(1, min(len(plain), _PREFIX_BYTES_MAX))]
+
+    def last_value(self, start: _Key, bound: _Value | None) -> _Value | None:
+        """The last value of the column that follows ``start``, among the rows that match it, and up to ``bound``."""
+        column, part = self._key[len(start)]
+        key = start if bound is None else (*start, bound)
+        terms = _joined(self._terms(key, "equal" if bound is None else "below"), "AND")
+        order = f"{column} COLLATE {quoted(part.collation)}{'' if part.descends else ' DESC'}"
+        query = f"SELECT {_typed(column)} FROM {self._source} WHERE {terms} ORDER BY {order} LIMIT 1{INTERNAL}"
+        found = self._db.own(query, tuple(value for _, value in key)).fetchall()
+        return _value_in(found[0]) if found else None
+
+    def is_between(self, at: int, end: _Value, value: _Value, bound: _Value | None) -> bool:
+        """Whether ``value`` comes after ``end``, and before any ``bound``, in the order of column ``at``."""
+        part = self._key[at][1]
+        pairs = [(end, value)] if bound is None else [(end, value), (value, bound)]
+        before, collation = ">" if part.descends else "<", quoted(part.collation)
+        terms = [f"{_parameter(one)} {before} {_parameter(other)} COLLATE {collation}" for one, other in pairs]
+        parameters = tuple(plain for pair in pairs for _, plain in pair)
+        return bool(self._db.own(f"SELECT {' AND '.join(terms)}{INTERNAL}", parameters).fetchall()[0][0])
 
     def cursor(self, position: _Position) -> bytes:
         return msgpack.encode((self._shape, position.key, position.skip))
@@ -152,13 +222,18 @@ class _Rows:
             if count:
                 return count, crc, position
 
+    def _terms(self, key: _Key, last: Literal["after", "equal", "below"]) -> list[str]:
+        """The conditions that a row matches ``key`` up to the last value, and has this relation to that one."""
+        terms = ["1"]
+        for number, ((column, part), value) in enumerate(zip(self._key, key, strict=False), 1):
+            operators = {"after": "<" if part.descends else ">", "equal": "=", "below": "<="}
+            operator = operators[last] if number == len(key) else "="
+            terms.append(f"{column} {operator} {_parameter(value)} COLLATE {quoted(part.collation)}")
+        return terms
+
     def _select(self, what: str, position: _Position, limit: int, around: str = "{}") -> list[Any]:
         # Compare column by column, since a row value could not use a key whose columns have different directions.
-        terms = ["1"]
-        for number, ((column, part), (is_text, _)) in enumerate(zip(self._key, position.key, strict=False), 1):
-            operator = "=" if number < len(position.key) else "<" if part.descends else ">"
-            value = "(? || '')" if is_text else "?"
-            terms.append(f"{column} {operator} {value} COLLATE {quoted(part.collation)}")
+        terms = self._terms(position.key, "after")
         open_parts = self._key[max(len(position.key) - 1, 0) :]
         order = ", ".join(
             f"{column} COLLATE {quoted(part.collation)}{' DESC' * part.descends}" for column, part in open_parts
@@ -237,13 +312,28 @@ class _Rows:
     def _after(self, position: _Position, count: int) -> _Position:
         counted = replace(position, skip=position.skip + count)
         last = replace(position, skip=counted.skip - 1)
-        key = []
-        for column, _ in self._key:
-            start = f"substr(CAST({column} AS BLOB), 1, {KEY_BYTES_MAX})"
-            what = f"typeof({column}), CASE WHEN typeof({column}) IN ('text', 'blob') THEN {start} ELSE {column} END"
-            [(kind, value)] = self._select(what, last, 1)
-            key.append((kind == "text", b"" if value is None else value))  # substr() of an empty blob is NULL.
-        return _Position(tuple(key)) if key and len(msgpack.encode(key)) <= KEY_BYTES_MAX else counted
+        key = self._key_at(last, f"substr({{}}, 1, {KEY_BYTES_MAX})")
+        return _Position(key) if key and _fits(key) else counted
+
+    def _key_at(self, position: _Position, cut: str = "{}") -> _Key:
+        return tuple(_value_in(self._select(_typed(column, cut), position, 1)[0]) for column, _ in self._key)
+
+
+def _fits(key: _Key) -> bool:
+    return len(msgpack.encode(key)) <= KEY_BYTES_MAX
+
+
+def _typed(column: str, cut: str = "{}") -> str:
+    as_bytes = cut.format(f"CAST({column} AS BLOB)")
+    return f"typeof({column}), CASE WHEN typeof({column}) IN ('text', 'blob') THEN {as_bytes} ELSE {column} END"
+
+
+def _value_in(row: tuple[str, Any]) -> _Value:
+    return row[0] == "text", b"" if row[1] is None else row[1]  # substr() of an empty blob is NULL.
+
+
+def _parameter(value: _Value) -> str:
+    return "(? || '')" if value[0] else "?"
 
 
 def _hash(values: Sequence[object]) -> int:
