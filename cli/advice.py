@@ -70,7 +70,9 @@ def _way_to_a_node(tried: Sequence[str], endpoints: Sequence[str], folders: Iter
 
 
 def _start(file: Path) -> str:
-    return f"Start one:  fencepost node start --config {shlex.quote(str(file))}"
+    return (
+        f"Start one with the program that embeds it, or else:  fencepost node start --config {shlex.quote(str(file))}"
+    )
 
 
 def _node_files(folders: Iterable[Path]) -> Iterator[tuple[Path, dict[str, Any], dict[str, Any]]]:

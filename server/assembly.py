@@ -41,6 +41,7 @@ from ..leases.service.quorum import Quorum
 from ..machines.applying.endings import Deliveries, MachineResource
 from ..machines.hosts.interface import Site
 from ..machines.hosts.missing import ProposalGuard
+from ..machines.hosts.staging import Staging
 from ..machines.id_window import IdWindow
 from ..machines.proposal_calls import ProposalCalls
 from ..machines.proposals import ProposalService
@@ -156,6 +157,7 @@ class WiredNode:
             history=self.history.history,
             has_machine=ports.machine is not None,
             machine_version=staging.applier.program.version if staging else 0,
+            machine_kind=_machine_kind(staging, is_log=ports.records is not None) if staging else "",
             program=msgspec.msgpack.encode(staging.applier.program.abilities()) if staging else b"",
         )
         definitions = ports.definitions()
@@ -448,7 +450,12 @@ class WiredNode:
             DrillCalls(self.drill, effects, lambda: self.sources, rows.require_leader),
             ReleaseCalls(lambda: self.sources, rows.require_leader),
             RepairCalls(self._records, rows.require_leader, lambda: self.sources, queries.may_have_been_applied),
-            MemberCalls(loop, effects, leader_address=address, addresses=self._addresses, levels=self.levels.known),
+            MemberCalls(
+                *(loop, effects, address, self._addresses, self.levels.known),
+                machines=self.transport.identities.machines,
+                is_connected=self.transport.identities.is_connected,
+                machine_version=lambda: self.directory.identity.machine_version,
+            ),
             CredentialCalls(self.applier.cluster, self.levels),
             PauseCalls(
                 self.applier.cluster,
@@ -581,3 +588,9 @@ class WiredNode:
             await self.verdicts.before_stop()
         if self.raft.configuration.voters != (self.identity.node_id,):
             await self.handover.hand_over(HAND_OVER_TIMEOUT_S)
+
+
+def _machine_kind(staging: Staging, *, is_log: bool) -> str:
+    if staging.applier.program.engine is not None:
+        return "log" if is_log else "sqlite"
+    return "disk" if staging.keeps_files else "memory"

@@ -1,12 +1,12 @@
 """``member.add``, ``member.promote`` and ``member.remove``.
 
 A new node joins as a learner, which does not affect the quorum, and is promoted once it has caught up (Raft thesis
-§4.2.1). Temporary refusals are retried until the call's deadline.
+§4.2.1). Temporary refusals are retried until the call's deadline. A node that could not apply the log is refused.
 """
 
 import re
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
 from ...base.errors import Busy, ChangeRefused, CommandInvalid, FencepostError, LeadershipLost, NotCaughtUp, NotLeader
 from ...base.replies import Reply
@@ -14,6 +14,7 @@ from ...raft.core.configuration import Change, ChangeKind, ConfigurationInvalid,
 from ...raft.core.entry import EntryKind
 from ...raft.core.events import Refused
 from ...raft.core.level import KnownLevels, LevelUnsupported
+from ...raft.core.peer_machines import Misfit, PeerMachines
 from ...raft.node.apply.cluster import RaiseLevel, decode_change
 from ...raft.node.calls import PendingCall, refused_as, require_leader, unknown
 from ...raft.node.loop import RaftLoop
@@ -37,7 +38,10 @@ class MemberCalls:
     leader_address: Callable[[str], str]
     addresses: Callable[[], Mapping[str, str]]
     """Peer addresses by node id."""
-    levels: KnownLevels = field(default_factory=KnownLevels)
+    levels: KnownLevels
+    machines: PeerMachines
+    is_connected: Callable[[str], bool]
+    machine_version: Callable[[], int]
 
     @serves(AddMember)
     def add(self, request: AddMember, reply: Reply[MemberChange]) -> None:
@@ -84,6 +88,12 @@ class MemberCalls:
             raise _refused(f"{node} is not a member of this cluster")
         self._begin(request, reply, [Change(ChangeKind.REMOVE, node)])
 
+    def misfit(self, step: Change) -> Misfit | None:
+        """Why the step's node could not apply the log, according to its latest handshake."""
+        if step.kind is ChangeKind.REMOVE:
+            return None
+        return self.machines.misfit(step.node_id, self.machine_version())
+
     def _level_is_rising(self) -> bool:
         """Whether a higher feature level is pending.
 
@@ -106,6 +116,8 @@ class MemberCalls:
             except ConfigurationInvalid as error:
                 raise _refused(str(error)) from error
         if request.dry_run:
+            if misfit := self.misfit(steps[0]):
+                raise _unfit(steps[0], misfit)
             reply(MemberChange(dry_run=True, configuration=Membership.of(planned)), None)
         else:
             _MembershipChange(self, reply, request.limit_s, steps).begin()
@@ -121,6 +133,11 @@ def _refused(text: str, next_step: str = "fencepost member list") -> ChangeRefus
     return ChangeRefused(text, next_step=next_step)
 
 
+def _unfit(step: Change, misfit: Misfit) -> ChangeRefused:
+    again = f"promote {step.node_id}" if step.kind is ChangeKind.ADD_VOTER else f"add {step.node_id} {step.address}"
+    return _refused(misfit.why, f"{misfit.remedy}. Then:  fencepost member {again}")
+
+
 class _MembershipChange:
     """A ``ChangeSink`` that commits the configuration changes of one call, one after another."""
 
@@ -130,6 +147,7 @@ class _MembershipChange:
         self._steps = steps
         self._node = steps[0].node_id
         self._done = 0
+        self._handshakes = calls.machines.handshakes[self._node]
         self._committing = False
         """Whether the current change may already be in the log. If so, a timeout leaves the outcome unknown."""
         self._why_not_yet = "the leader has not processed it yet"
@@ -151,8 +169,21 @@ class _MembershipChange:
         self._reply(body, error)
 
     def next_step(self) -> None:
-        self._committing = True
-        self._loop.change_configuration([self._steps[self._done]], self._call.contained_sink(self))
+        calls, refusal = self._calls, self._refusal_of_machine()
+        self._committing = refusal is None
+        if refusal is None:
+            self._loop.change_configuration([self._steps[self._done]], self._call.contained_sink(self))
+        elif calls.is_connected(self._node) or calls.machines.handshakes[self._node] > self._handshakes:
+            self._call.fail(refusal)
+        elif self._loop.now() < self._last_try_ns:  # That process may have ended, and the right one may be starting.
+            self._call.later(self._pause_s, self.next_step)
+
+    def _refusal_of_machine(self) -> FencepostError | None:
+        step = self._steps[self._done]
+        if (misfit := self._calls.misfit(step)) is None:
+            return None
+        refusal = _unfit(step, misfit)
+        return self._half_done(refusal.message, refusal.next_step) if self._done else refusal
 
     def refused(self, refusal: Refused) -> None:
         self._committing = False
@@ -191,14 +222,16 @@ class _MembershipChange:
     def _overdue(self) -> FencepostError:
         if self._committing:
             return unknown(f"the change of {self._node} will be committed", "fencepost member list")
+        if refusal := self._refusal_of_machine():
+            return refusal
         if self._done:
             return self._half_done(self._why_not_yet)
         kind = NotCaughtUp if self._steps[0].kind is ChangeKind.ADD_VOTER else Busy
         return kind(self._why_not_yet, next_step="fencepost member list")
 
-    def _half_done(self, why: str) -> FencepostError:
+    def _half_done(self, why: str, next_step: str = "") -> FencepostError:
         """The error for a node that was added as a learner but not promoted. Clients must not retry the addition."""
         return NotCaughtUp(
             f"{self._node} was added as a learner and is not a voter yet: {why}",
-            next_step=f"fencepost member promote {self._node}",
+            next_step=next_step or f"fencepost member promote {self._node}",
         )

@@ -344,7 +344,7 @@ def test_a_missing_majority_names_the_node_to_start(
         assert result.exit_code == 4
         assert result.stderr.splitlines()[-1] == (
             "  a majority needs 2 of the 3 voters; start those that are down: n2, n3. "
-            "Start one:  fencepost node start --config n2.toml"
+            "Start one with the program that embeds it, or else:  fencepost node start --config n2.toml"
         )
     # A majority is running here, so the error must not blame a missing majority.
     result = run("submit", "ledger", "credit", "--endpoints", leaderless.endpoints, "--timeout", "300ms")

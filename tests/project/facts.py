@@ -169,7 +169,7 @@ KINDS: dict[str, tuple[str, str]] = {
         "`member add`, `promote`, `remove`",
         "`action`, `node`, `part`, `dry_run`, `index`, `term`, `configuration`, `warnings`",
     ),
-    "MemberConfig": ("`member config`", "`node`, `file`, `next`"),
+    "MemberConfig": ("`member config`", "`node`, `file`, `next`, `needs_program` (your program must start the node)"),
     "LeadershipChange": (
         "`cluster transfer-leader`, `step-down`",
         "`leader`, `term`, `previous_leader`, `drained` (null if nothing was running), `seconds`",

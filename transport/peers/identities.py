@@ -22,6 +22,7 @@ from ...base.errors import DirectoryCopied, FencepostError, HandshakeRefused, St
 from ...base.logs import get_logger
 from ...raft.core.configuration import Configuration
 from ...raft.core.level import LevelUnsupported, check_supported
+from ...raft.core.peer_machines import PeerMachine, PeerMachines
 from ..connection import FramedConnection
 from ..wire.codec import Hello, Welcome
 from ..wire.handshake import AlreadyRunning, LocalNode, check_peer_hello, check_welcome, hello_to_peer
@@ -46,6 +47,8 @@ class PeerIdentities:
     ) -> None:
         self._node = node
         self.history = node.history or History(node.node_id, configuration=lambda: Configuration((node.node_id,)))
+        own = PeerMachine(node.has_machine, node.machine_kind, node.machine_version)
+        self.machines = PeerMachines(node.node_id, own, self.history.configuration)
         self._known_instances = dict(known_instances)
         self._remember_instance = remember_instance
         self._on_failure = on_failure
@@ -139,6 +142,7 @@ class PeerIdentities:
         check_imported(self._node.node_id, own, peer.origin, is_founder=bool(self._node.bootstrap_voters))
         self._check_process(peer.node_id, peer.instance_id, peer.boot, peer.process, dialled=dialled)
         self._check_level(peer)
+        self._check_machine(peer)
         self.history.adopt_origin(peer.node_id, peer.origin, dialled=dialled)
         self._remember(peer.node_id, peer.instance_id)
         self.has_machine[peer.node_id] = not peer.no_machine
@@ -158,8 +162,17 @@ class PeerIdentities:
         if self._node.levels is not None:
             self._node.levels.admit(peer.node_id, peer.supported_level)
 
+    def _check_machine(self, peer: Hello | Welcome) -> None:
+        """Keep out a new node with another kind of machine, so that it gets no entries and holds no release back."""
+        self.machines.note(peer.node_id, PeerMachine(not peer.no_machine, peer.machine_kind, peer.machine_version))
+        if not self.has_met(peer.node_id) and (misfit := self.machines.misfit(peer.node_id)):
+            raise HandshakeRefused(misfit.why, next_step=misfit.remedy)
+
     def admitted(self, peer: str, connection: FramedConnection) -> None:
         self._connections[peer] = [*self._open_connections(peer), connection]
+
+    def is_connected(self, peer: str) -> bool:
+        return bool(self._open_connections(peer))
 
     def _open_connections(self, peer: str) -> list[FramedConnection]:
         return [connection for connection in self._connections.get(peer, ()) if not connection.closed]

@@ -127,6 +127,8 @@ class Hello(msgspec.Struct, frozen=True):
     """The number of a peer's peer port, where it takes forwarded requests."""
     holds: bool = False
     """Whether the peer's version supports holds."""
+    machine_kind: str = ""
+    """``memory``, ``disk``, ``sqlite`` or ``log``; empty if a peer has no state machine or does not say."""
 
     def __repr__(self) -> str:
         return f"<Hello of {self.role!r} {self.node_id!r}>"  # Without the token.
@@ -162,6 +164,7 @@ class Welcome(msgspec.Struct, frozen=True):
     program: bytes = b""
     forwarding_port: int = 0
     holds: bool = False
+    machine_kind: str = ""
 
 
 class ErrorBody(msgspec.Struct, frozen=True):

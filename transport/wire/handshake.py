@@ -80,6 +80,7 @@ class LocalNode(NamedTuple):
     has_machine: bool = True
     """Whether the node runs with an application's state machine."""
     machine_version: int = 0
+    machine_kind: str = ""
     program: bytes = b""
     forwarding_port: int = 0
     """For the fields from ``machine_version`` to here, see :class:`~.codec.Hello`."""
@@ -125,6 +126,7 @@ def welcome_to_peer(local: LocalNode) -> Welcome:
         origin="" if local.history is None else local.history.origin,
         no_machine=not local.has_machine,
         machine_version=local.machine_version,
+        machine_kind=local.machine_kind,
         program=local.program,
         forwarding_port=local.forwarding_port,
     )

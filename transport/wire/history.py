@@ -106,6 +106,9 @@ class History:
         self._rivals: dict[str, tuple[str, int]] = {}
         """For each node of a second cluster: the reason, and when that node last dialled this one."""
 
+    def configuration(self) -> Configuration:
+        return self._configuration()
+
     def conflicts(self) -> dict[str, str]:
         """The members whose history differs from this node's, and the rivals, each with the reason."""
         members = self._configuration().members

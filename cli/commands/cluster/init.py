@@ -134,6 +134,7 @@ def init(
         *move,
         "Start each node in a separate shell:",
         *(f"  {line}" for line in starts),
+        *["If your program has a state machine, start it with each file instead."] * (first is None),
         "Then:" if out == Path() else f"Then, in {out}:",
         *(f"  {line}" for line in (*joins, "fencepost status")),
     ]

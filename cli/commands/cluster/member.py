@@ -21,7 +21,7 @@ from ....api.members import (
 )
 from ....api.method import Request, to_wire
 from ....api.status import GetStatus, Status
-from ....base.errors import FencepostError, NotCaughtUp, OutcomeUnknown
+from ....base.errors import ChangeRefused, FencepostError, NotCaughtUp, OutcomeUnknown
 from ....base.settings import parse_address, parse_name
 from ....base.values import suggested
 from ....client.api import Client
@@ -192,7 +192,8 @@ def _tolerance_text(configuration: Membership, silent: Sequence[str]) -> str:
     examples=("fencepost member add n4 127.0.0.1:7004", "fencepost member add n5 127.0.0.1:7005 --learner"),
     help="Add a node as a learner, which receives the log but does not vote, and promote it once it has caught up. "
     "HOST:PORT is its peer address. `fencepost member config` writes its configuration file. A node that never "
-    "starts stays a learner and does not affect the quorum.",
+    "starts stays a learner and does not affect the quorum. A node must run the same kind of state machine as the "
+    "voters.",
 )
 @click.argument("node")
 @click.argument("address", metavar="HOST:PORT")
@@ -206,11 +207,12 @@ def add(session: Session, node: str, address: str, learner: bool, dry_run: bool)
         session.render.notice(f"{node} is a learner, at index {done.index}; a voter once it has caught up")
         try:
             done = change(session, PromoteMember(node), deadline)
-        except NotCaughtUp as error:
+        except (NotCaughtUp, ChangeRefused) as error:
+            is_late = isinstance(error, NotCaughtUp)
             raise NotPromoted(
                 f"{node} is a learner and not yet a voter: {error.message}",
                 tried=error.tried,
-                next_step=f"is it started? Then:  fencepost member promote {node}",
+                next_step=f"is it started? Then:  fencepost member promote {node}" if is_late else error.next_step,
             ) from error
     show_change("add", node, "learner" if learner else "voter", done)
 

@@ -58,7 +58,7 @@ def config(
     except ValueError as error:
         raise UsageProblem(f"--http: {error}; nothing was written") from error
     example = load(like, environment={})
-    listed, _ = session.run(members_of)
+    listed, leader = session.run(members_of)
     members, incarnation = listed.members, listed.incarnation
     known = {example.node.id: example.node.peer, **example.peers}
     peers = {row.node: dialable(row.address) or dialable(known.get(row.node, "")) for row in members}
@@ -106,13 +106,21 @@ def config(
         session.render.warning(f"{example.node.id} has an HTTP port, but {node} has none; set node.http in its file")
     for warning in _moved(example, out):
         session.render.warning(warning)
-    start = f"fencepost node start --config {shlex.quote(str(out))}"
     join = f"fencepost member promote {node}" if is_learner else f"fencepost member add {node} {address}"
-    body = {"node": node, "file": str(out), "next": [*issue, start, join]}
-    lines = [
-        f"wrote {', '.join(map(str, [out, *certificates]))}. Start the node, then add it:",
-        *(f"  {line}" for line in body["next"]),
-    ]
+    wrote = f"wrote {', '.join(map(str, [out, *certificates]))}."
+    if leader.state_machine:
+        commands = [*issue, join]
+        lines = [
+            wrote + " First:" * bool(issue),
+            *(f"  {line}" for line in issue),
+            f"The cluster has a state machine, so start your own program with this file, as Node({str(out)!r}, ...).",
+            "If its machine keeps files, give it a path of its own. Then add the node:",
+            f"  {join}",
+        ]
+    else:
+        commands = [*issue, f"fencepost node start --config {shlex.quote(str(out))}", join]
+        lines = [f"{wrote} Start the node, then add it:", *(f"  {line}" for line in commands)]
+    body = {"node": node, "file": str(out), "needs_program": bool(leader.state_machine), "next": commands}
     session.render.show_text("MemberConfig", body, lines)
 
 

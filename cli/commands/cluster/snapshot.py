@@ -300,7 +300,7 @@ def restore(
         shlex.join(["fencepost", "snapshot", "restore", source, f"DIR-of-{other}", "--node", other, *options])
         for other in others
     ]
-    commands.append("fencepost node start --config FILE")
+    start = [] if application.summary else ["fencepost node start --config FILE"]
     body = {
         "directory": str(made.path),
         "cluster_id": made.identity.cluster_id,
@@ -312,13 +312,14 @@ def restore(
         **label_json(made.snapshot),
         "uncertain": inherited.uncertain,
         "warnings": inherited.lines,
-        "next": [*commands, *(() if drill else RELEASE_COMMANDS)],
+        "next": [*commands, *start, *(() if drill else RELEASE_COMMANDS)],
     }
     columns: Columns = ["directory", "cluster=cluster_id", "node", "incarnation", "index", "term", MEMBERS]
     footer = [start_alone(directory)]
     if others:
-        footer = ["Make the others from the same file:", *(f"  {line}" for line in commands[:-1])]
-        footer += [f"Set data_dir in the file of {node} to {directory}, then start it:", f"  {commands[-1]}"]
+        footer = ["Make the others from the same file:", *(f"  {line}" for line in commands)]
+        footer.append(f"Set data_dir in the file of {node} to {directory}, then start it{':' if start else '.'}")
+        footer += [f"  {line}" for line in start]
     if application.summary:
         footer.append(_WITH_MACHINE)
     if drill:
