@@ -593,4 +593,4 @@ class WiredNode:
 def _machine_kind(staging: Staging, *, is_log: bool) -> str:
     if staging.applier.program.engine is not None:
         return "log" if is_log else "sqlite"
-    return "disk" if staging.keeps_files else "memory"
+    return staging.host.kind

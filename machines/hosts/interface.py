@@ -93,6 +93,8 @@ class MachineHost(Protocol):
     end in order. An error that the node cannot survive stops the loop, and ``done`` is then not called.
     """
 
+    kind: str
+    """``memory`` or ``disk``, for the handshake."""
     keeps_files: bool
     batch_ns: int
     """A batch ends after this time."""

@@ -128,7 +128,7 @@ class _Growth:
             return position if position.skip < self._count else None
         rows, key = self.rows, self.rows.key_before(position)
         whole: list[_Range] = [(key[:at], None) for at in range(len(key))]
-        bounded = dict.fromkeys(
+        bounded: dict[_Range, None] = dict.fromkeys(
             (start, bound)
             for (start, _), value in zip(whole, key, strict=True)
             for bound in rows.bounds(len(start), value)
@@ -137,11 +137,15 @@ class _Growth:
         self._turns = turns[1:] + turns[:1]
         ends = self._ends = {each: self._ends[each] for each in (*whole, *turns) if each in self._ends}
         for start, bound in whole + turns[:1]:
+            beyond = start if bound is None else (*start, bound)
             if (start, bound) not in ends:
                 ends[start, bound] = rows.last_value(start, bound)
-            elif (end := ends[start, bound]) and rows.is_between(len(start), end, key[len(start)], bound):
-                if _fits(beyond := start if bound is None else (*start, bound)):
-                    return _Position(beyond) if beyond else None
+            elif (
+                (end := ends[start, bound])
+                and _fits(beyond)
+                and rows.is_between(len(start), end, key[len(start)], bound)
+            ):
+                return _Position(beyond) if beyond else None
         return position
 
 

@@ -157,7 +157,8 @@ def test_advice_starts_a_dead_voter_and_no_frozen_removed_or_foreign_node(node, 
     view = ClusterView({"n0:1": REFUSED, "n1:1": alone, "n2:1": FROZEN, "n3:1": REFUSED})
     assert way_to_a_leader(view, [tmp_path]) == (
         "a majority needs 2 of the 3 voters; look for a frozen process, a stopped machine or a cut network at: n2; "
-        f"start those that are down: n3. Start one with the program that embeds it, or else:  fencepost node start --config {tmp_path}/d.toml"
+        f"start those that are down: n3. "
+        f"Start one with the program that embeds it, or else:  fencepost node start --config {tmp_path}/d.toml"
     )
 
 

@@ -172,7 +172,8 @@ async def without_majority(operator, dead, frozen, wiped, healthy):
     assert await operator.roles(4) == dict.fromkeys(healthy, "up") | failed
     advice = (
         f"  a majority needs 3 of the 5 voters; those that are excluded do not count: {wiped}; look for a frozen "
-        f"process, a stopped machine or a cut network at: {frozen}; start those that are down: {dead}. Start one with the program that embeds it, or else:  "
+        f"process, a stopped machine or a cut network at: {frozen}; start those that are down: {dead}. "
+        "Start one with the program that embeds it, or else:  "
         f"fencepost node start --config {dead}.toml"
     )
     for line in (

@@ -43,6 +43,7 @@ _Prepared = tuple[Head | None, Ids]
 
 
 class DiskHost:
+    kind = "disk"
     keeps_files = True
     batch_ns = BATCH_NS
     entry_ns_min = ENTRY_NS_MIN

@@ -22,6 +22,7 @@ STRIDE_ENTRIES = 16
 
 
 class MemoryHost:
+    kind = "memory"
     keeps_files = False
     damage = rewrite = state_space = None
     batch_ns = BUDGET_NS

@@ -11,7 +11,8 @@ NAMED_MAX = 3
 _OBJECTS = "SELECT type, name, upper(tbl_name), sql FROM sqlite_master WHERE sql NOT NULL ORDER BY rowid"
 _WITH_ACTIONS = """SELECT t.name FROM sqlite_master t, pragma_foreign_key_list(t.name) k
     WHERE t.type = 'table' AND t.rootpage
-    AND (k.on_delete NOT IN ('NO ACTION', 'RESTRICT') OR k.on_update NOT IN ('NO ACTION', 'RESTRICT')) ORDER BY t.rowid"""
+    AND (k.on_delete NOT IN ('NO ACTION', 'RESTRICT') OR k.on_update NOT IN ('NO ACTION', 'RESTRICT'))
+    ORDER BY t.rowid"""
 
 KEYS = "foreign_keys"
 """The only pragma whose default in a ``SqliteMachine`` is not that of plain SQLite."""

@@ -45,7 +45,8 @@ def test_a_key_with_an_action_needs_the_pragma(tmp_path, action):
         assert "error: pragma foreign_keys: with foreign keys on, a DELETE" in said
         assert 'add --pragma foreign_keys=off, and give SqliteMachine pragmas={"foreign_keys": False}' in said
         assert "add --pragma foreign_keys=on" in said
-        assert not (tmp_path / "n1").exists() and not schema.exists()
+        assert not (tmp_path / "n1").exists()
+        assert not schema.exists()
 
 
 @pytest.mark.parametrize("child", ["a REFERENCES parent", "cascade REFERENCES parent ON DELETE RESTRICT"])
