@@ -12,6 +12,8 @@ from .recorder import Recorder
 SCAN_EVERY_NS = 600 * SECOND
 """A pass begins this long after the last one began. A start or a copy of a member causes one too."""
 SLICE_EVERY_NS = 250 * MILLISECOND
+LAGGARD_WAIT_NS = 5 * SECOND
+"""How long the end of a pass waits for a voter whose agreement would confirm the copies."""
 
 
 class Scans(Part):
@@ -19,7 +21,7 @@ class Scans(Part):
         super().__init__(shared)
         self._decider, self._recorder = decider, Recorder(shared.loop, shared.lookahead)
         self._checker = checker
-        self._look_at = 0
+        self._look_at = self._ends_by = 0
         self._compared: dict[str, tuple[int, int]] = {}
         """Each member's boot id and last copy when this leader began its last pass. A change causes a new pass."""
 
@@ -44,8 +46,15 @@ class Scans(Part):
             self._recorder.append(record.scan, urgent=is_urgent)
         elif cursor is not None:
             self._recorder.append(Scan(*cursor), urgent=is_urgent)
-        else:
+        elif is_urgent or not self._awaits_laggard(now):
+            self._ends_by = 0
             self._recorder.append(Scanned(self._is_firm()), urgent=False)
+
+    def _awaits_laggard(self, now: int) -> bool:
+        """A pass that ended a moment too early would leave the copies unconfirmed until the next one."""
+        self._ends_by, last = self._ends_by or now + LAGGARD_WAIT_NS, self._lookahead.record.scan_index
+        lags = any(each.able and each.applied < last for each in self._decider.reports().values())
+        return lags and now < self._ends_by and not self._is_firm()
 
     def _begin_if_due(self) -> None:
         record, reports = self._lookahead.record, self._decider.reports()

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from fencepost.api.machine import GetMachine
 from fencepost.machines.verdicts.messages import Report
 from fencepost.machines.verdicts.parts import Shared
-from fencepost.machines.verdicts.scans import SCAN_EVERY_NS, SLICE_EVERY_NS, Scans
+from fencepost.machines.verdicts.scans import LAGGARD_WAIT_NS, SCAN_EVERY_NS, SLICE_EVERY_NS, Scans
 from fencepost.raft.core.configuration import Configuration
 from fencepost.raft.node.apply.verdicts import Admitted, MachineRecord, Scan, Scanned
 
@@ -61,11 +61,19 @@ class Leader:
         ((ORIGINAL, COPY, COPY), True),
         ((ORIGINAL, COPY, COPY._replace(copied_at=20)), False),
         ((ORIGINAL, COPY, ORIGINAL._replace(able=False)), False),
-        ((ORIGINAL, COPY, ORIGINAL._replace(applied=29)), False),
     ],
 )
 def test_a_pass_confirms_the_copies_if_every_voter_or_a_majority_without_copies_has_agreed(reports, confirms):
     assert Leader(reports).turn(next_scan=(30, None)) == [Scanned(confirms)]
+
+
+@pytest.mark.parametrize("applied", [29, 30])
+def test_the_end_of_a_pass_waits_briefly_for_a_voter_that_could_confirm_a_copy(applied):
+    leader = Leader((ORIGINAL, COPY, ORIGINAL._replace(applied=29)))
+    assert leader.turn(next_scan=(30, None)) == []
+    leader.reported["c"] = ORIGINAL._replace(applied=applied)
+    leader.now += SLICE_EVERY_NS if applied == 30 else LAGGARD_WAIT_NS
+    assert leader.turn() == [Scanned(applied == 30)]
 
 
 def test_a_pass_over_split_replicas_confirms_nothing():
