@@ -26,6 +26,10 @@ LOCK_WAIT_S = 5.0
 CHECKED_CHARACTERS_MAX = 1 << 18
 """The total length of the statements that a connection remembers as checked."""
 
+SEEN = "/* seen */ "
+"""This begins each write that ``run`` has seen, so that a cursor which bypasses ``run`` never finds it in the cache."""
+CACHED_STATEMENTS = 128
+
 NO_ROWID = 2**63 - 1
 """No row may have this rowid, so it can stand for "nothing was inserted"."""
 
@@ -116,7 +120,12 @@ class Connection(sqlite3.Connection):
 
     def __init__(self, path: Path, mode: str, *, on_connect: OnConnect | None = None) -> None:
         super().__init__(
-            f"{path.as_uri()}?mode={mode}", timeout=LOCK_WAIT_S, isolation_level=None, check_same_thread=False, uri=True
+            f"{path.as_uri()}?mode={mode}",
+            timeout=LOCK_WAIT_S,
+            isolation_level=None,
+            check_same_thread=False,
+            cached_statements=CACHED_STATEMENTS,
+            uri=True,
         )
         self.path = path
         self.is_lent = False
@@ -197,11 +206,11 @@ class Connection(sqlite3.Connection):
         try:
             if (verb := self._checked.get(sql) or self._check(sql)) in ROW_VERBS:
                 own_rowid = verb is _HIDES_INSERTS and (lacked_rowid or self._forget_rowid())
-                method(cursor, sql, parameters)
+                method(cursor, sql if verb == "SELECT" else SEEN + sql, parameters)
                 cursor.own_rowid = own_rowid
                 has_ended = method is _execute and cursor.description is None
             else:
-                self._run_other(verb, sql, partial(method, cursor, sql, parameters))
+                self._run_other(verb, sql, partial(method, cursor, SEEN + sql, parameters))
         except BaseException as error:
             self.row_sum = self.kept_row_sum
             if isinstance(error, sqlite3.Error | OverflowError | UnicodeError | MemoryError):
@@ -283,6 +292,8 @@ class Connection(sqlite3.Connection):
 
     def _objection(self, action: int, name: str, detail: str, database: str | None) -> Exception | None:
         """The error that refuses an action, if any. SQLite asks about each action as it compiles a statement."""
+        if action == sqlite3.SQLITE_TRANSACTION:
+            return refused("a transaction that bypasses db", "it would end the batch; use db and its cursors")
         if action == sqlite3.SQLITE_INSERT and database == "temp":
             return refused("a temporary table, view or trigger", "a restart would lose it")
         return None

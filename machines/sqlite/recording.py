@@ -1,6 +1,5 @@
 """Records the SQL that one proposal writes on the leader, and replays it (docs/reference/apply-on-leader.md)."""
 
-import re
 import sqlite3
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
@@ -11,15 +10,12 @@ import msgspec
 from ...base.errors import StorageError
 from ...storage.shortage import shortage_behind
 from .connection import Connection, Cursor, Run
-from .statements import has_word, refused
-from .tables import INTERNAL
+from .statements import only_reads, refused
 from .writer import Writer
 from .written import MODULUS
 
 _PLAIN = frozenset({type(None), bool, int, float, str, bytes})
-_MAY_WRITE = re.compile("UPDATE|DELETE", re.IGNORECASE)
 _EXECUTE = sqlite3.Cursor.execute
-_VIRTUAL_TABLES = f"SELECT name FROM sqlite_master WHERE type = 'table' AND NOT rootpage{INTERNAL}"
 _OTHER_ROWS = (
     "it has written other rows than on the leader; write only through db and its cursors, "
     "and keep the functions of on_connect deterministic"
@@ -55,7 +51,7 @@ class Recording:
         self._running: tuple[str, Any] | None = None
         """The statement that writes at this moment, and its values."""
         self._has_hash = True
-        self._virtual_tables = db.closed_tables = {name.lower() for (name,) in db.own(_VIRTUAL_TABLES).fetchall()}
+        db.forget_unseen()
 
     def take(self) -> bytes:
         """Return the script of the proposal that has just run, and begin an empty one."""
@@ -72,7 +68,7 @@ class Recording:
 
     def run(self, method: Run, cursor: Cursor, sql: str, parameters: Any) -> Cursor:
         db = self._db
-        if not db.is_lent or not _writes(db.verb_of(sql), sql):
+        if not db.is_lent or only_reads(sql, db.verb_of(sql)):
             return Connection.run(db, method, cursor, sql, parameters)
         sql = str.__str__(sql)  # msgpack cannot encode a subclass of str.
         if self._running is not None:
@@ -81,7 +77,6 @@ class Recording:
             self._running = sql, (parameters := _adapted(parameters))
         else:
             parameters = self._each_of(sql, parameters)
-        db.closed_tables = ()
         try:
             Connection.run(db, method, cursor, sql, parameters)
         except sqlite3.ProgrammingError:  # The statement has not begun, for example because its cursor is closed.
@@ -91,8 +86,6 @@ class Recording:
             # Record it too, because the application may catch the error, and some of its rows may stay.
             self._add(fails=True)
             raise
-        finally:
-            db.closed_tables = self._virtual_tables
         self._add(fails=False)
         return cursor
 
@@ -120,12 +113,6 @@ class Recording:
             why = "the log could not hold its values; divide it, or compute the rows in SQL"
             self._db.fault = refused(f"writing more than {self._bytes_max} bytes from Python at once", why)
             raise self._db.fault
-
-
-def _writes(verb: str, sql: str) -> bool:
-    if verb == "WITH":  # ``verb_of`` gives a WITH that inserts another verb, so only UPDATE and DELETE are left.
-        return _MAY_WRITE.search(sql) is not None and (has_word(sql, "UPDATE") or has_word(sql, "DELETE"))
-    return verb not in ("SELECT", "VALUES")
 
 
 def _can_be_stored(sql: str, values: Any) -> bool:

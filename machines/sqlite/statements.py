@@ -23,6 +23,7 @@ _TOKEN = re.compile(
     r"""--[^\n]* | /\*.*?(?:\*/|\Z) | ( (?:'[^']*')+ | (?:"[^"]*")+ | (?:`[^`]*`)+ | \[[^]]*] | \w+ | [^\s\ufeff] )""",
     re.DOTALL | re.VERBOSE,
 )
+_MAY_WRITE = re.compile("INTO|UPDATE|DELETE", re.IGNORECASE)
 _REFUSED_VERBS = {
     **dict.fromkeys(("BEGIN", "COMMIT", "END", "ROLLBACK", "SAVEPOINT", "RELEASE"), OWN_TRANSACTIONS),
     **dict.fromkeys(("ATTACH", "DETACH"), "only this database is replicated"),
@@ -81,6 +82,15 @@ def checked_verb(statement: str, *, defers: bool = True, migrates: bool = False)
     if not defers and " INITIALLY DEFERRED " in words:
         raise refused("INITIALLY DEFERRED", _NOT_DEFERRED)
     return tokens[0] if tokens else ""
+
+
+def only_reads(statement: str, verb: str | None = None) -> bool:
+    """Whether the statement is a query. Passing its ``verb`` saves time."""
+    if verb is None:
+        verb = next(iter(_tokens(statement)), "")
+    if verb == "WITH":
+        return not _MAY_WRITE.search(statement) or {"INTO", "UPDATE", "DELETE"}.isdisjoint(_tokens(statement))
+    return verb in ("SELECT", "VALUES", "EXPLAIN") or (verb == "PRAGMA" and pragma_of(statement) in INSPECTING_PRAGMAS)
 
 
 def pragma_of(statement: str) -> str:

@@ -1,7 +1,7 @@
 """The one connection that writes. What a statement does there must depend only on the state and the entry."""
 
 import sqlite3
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, NoReturn
@@ -9,12 +9,12 @@ from typing import Any, NoReturn
 from ..applying.program import RULES_VERSION
 from ..protocols import ApplyContext
 from . import dropping, orphans, pragmas, timeless
-from .connection import NO_ROWID, OWN_PREFIX, ROW_VERBS, Connection, Savepoint
+from .connection import CACHED_STATEMENTS, NO_ROWID, OWN_PREFIX, ROW_VERBS, SEEN, Connection, Savepoint
 from .deferred import Deferred
 from .failures import code_of, storage_failure
 from .functions import Functions
 from .preparing import OnConnect
-from .statements import INSPECTING_PRAGMAS, MIGRATION_PRAGMAS, checked_verb, has_word, pragma_of, refused
+from .statements import INSPECTING_PRAGMAS, MIGRATION_PRAGMAS, checked_verb, has_word, only_reads, pragma_of, refused
 from .tables import INTERNAL, quoted
 from .temporary import TEMPORARY
 from .written import Written
@@ -37,6 +37,7 @@ _LOCAL_TABLES = {"dbstat", "sqlite_dbpage", "sqlite_stmt", "sqlite_temp_master",
 _HARMLESS_PRAGMAS = INSPECTING_PRAGMAS | {"data_version", "page_size", "quick_check"}
 _MIGRATING = _HARMLESS_PRAGMAS | MIGRATION_PRAGMAS
 _WRITING = {sqlite3.SQLITE_INSERT, sqlite3.SQLITE_UPDATE, sqlite3.SQLITE_DELETE, sqlite3.SQLITE_DROP_TABLE}
+_DEFINING = {sqlite3.SQLITE_INSERT, sqlite3.SQLITE_DELETE}
 _FAULTS = {
     sqlite3.SQLITE_CORRUPT_INDEX: "an index does not match its rows; what it computes must be deterministic",
     sqlite3.SQLITE_CORRUPT_VTAB: "a virtual table does not match its rows; rebuild a full-text index in a migration",
@@ -89,8 +90,8 @@ class Writer(Connection):
         self.written = Written(self)
         self.recorded: list[tuple[str, Any, bool]] = []
         """During a trial, the statements that have been recorded for the current proposal."""
-        self.closed_tables: Collection[str] = ()
-        """The virtual tables that refuse writes, because a trial is running and would not record them now."""
+        self._has_unseen = False
+        """Whether the cache of statements may hold a write that has bypassed ``run``."""
         try:
             TEMPORARY.claim(self, path.parent)
             sqlite3.Connection.setlimit(self, sqlite3.SQLITE_LIMIT_VARIABLE_NUMBER, VARIABLES_MAX)
@@ -108,6 +109,21 @@ class Writer(Connection):
         except BaseException:
             self.dispose()
             raise
+
+    def __call__(self, sql: str, /) -> Any:
+        """``sqlite3`` calls this to compile a statement that is not in its cache, whichever cursor runs it."""
+        if self.is_lent and not sql.startswith(SEEN) and not only_reads(sql):
+            if self.is_recording:
+                raise refused("writing through a cursor that is not from db", "only db's cursors are recorded")
+            self._has_unseen = True
+        return super().__call__(sql)
+
+    def forget_unseen(self) -> None:
+        """Call this before a trial. It pushes such writes out of the cache, for which ``sqlite3`` has no other way."""
+        if self._has_unseen:
+            for _ in range(CACHED_STATEMENTS):
+                self.compiles("SELECT 1")
+            self._has_unseen = False
 
     def dispose(self) -> None:
         self._functions.close()
@@ -146,7 +162,7 @@ class Writer(Connection):
         calls the machine directly.
         """
         if self.in_transaction:
-            self._control("COMMIT")
+            self._control(f"COMMIT{INTERNAL}")
         if self._has_migrated or self.is_migrating:
             self._configure()
         if self.is_migrating:
@@ -161,9 +177,9 @@ class Writer(Connection):
 
     def discard(self) -> None:
         """Roll back the open batch, if there is one, and forget its failure."""
-        self.failure, self.closed_tables = None, ()
+        self.failure = None
         if self.in_transaction:
-            self._control("ROLLBACK")
+            self._control(f"ROLLBACK{INTERNAL}")
 
     def lend[T](self, context: ApplyContext, function: Callable[..., T], arguments: tuple[Any, ...]) -> T:
         """Call ``function(*arguments)`` in the batch, and undo its changes if it raises."""
@@ -236,7 +252,7 @@ class Writer(Connection):
         if not self.is_lent:
             raise self.failure or refused("keeping the connection", "use it only in the function that was given it")
         try:
-            self.own(sql)
+            self.own(SEEN + sql)
         except sqlite3.Error as error:
             if code_of(error) == sqlite3.SQLITE_BUSY:
                 raise refused("a savepoint while a statement writes", "fetch the rows of RETURNING first") from None
@@ -421,9 +437,9 @@ class Writer(Connection):
             return None
         if action in (sqlite3.SQLITE_ALTER_TABLE, sqlite3.SQLITE_DROP_TABLE):
             self._altered = detail or name
-        if action in _WRITING and name in self.closed_tables:
-            # Refuse a write that would not be recorded. In ordinary tables, the hash of the rows reveals one instead.
-            return refused(f"writing {name} through a cursor that is not from db", "only db's cursors are recorded")
+        defines = action == sqlite3.SQLITE_ALTER_TABLE or (action in _DEFINING and name == "sqlite_master")
+        if defines and self.is_recording and not self._changes_schema:  # An extension's function can do this.
+            return refused("changing the schema from within a function", "that would not be recorded; use SQL")
         if self.is_migrating and action in _WRITING:
             self._touched.add(name)
         if action == sqlite3.SQLITE_FUNCTION and self._rules < 2 and detail in self.added:

@@ -11,9 +11,10 @@ from contextlib import suppress
 import pytest
 
 from fencepost import ApplyContext, ProposalRejected
+from fencepost.machines.sqlite.connection import SEEN
 from fencepost.machines.sqlite.recording import NotReplayed, decode_script
 
-from .support import CONTEXT, column, opened
+from .support import CONTEXT, batch, column, opened
 
 SCHEMA = """CREATE TABLE t (k INTEGER PRIMARY KEY, v, at DEFAULT CURRENT_TIMESTAMP); CREATE TABLE audit (k);
     CREATE TRIGGER noted AFTER INSERT ON t BEGIN INSERT INTO audit VALUES (new.k); END;
@@ -112,6 +113,7 @@ WRITES = {
     "a script": lambda db: db.executescript("CREATE TABLE u AS SELECT * FROM t; ALTER TABLE t ADD w; DELETE FROM t"),
     "unread RETURNING": lambda db: db.execute("INSERT INTO t (v) VALUES (1), (2), (3) RETURNING k").fetchone(),
     "WITH": lambda db: db.execute("WITH old AS (SELECT 5) update t SET v = 'new' WHERE k IN old"),
+    "WITH and DELETE": lambda db: db.execute("WITH old AS (SELECT 5) delete FROM t WHERE k IN old"),
     "WITH and INSERT": lambda db: db.execute("WITH one AS (SELECT 1) INSERT INTO t (k) SELECT * FROM one"),
     "full text": lambda db: db.execute("INSERT INTO words VALUES (?)", [uuid.uuid4().hex]),
     "savepoints": savepoints,
@@ -155,7 +157,6 @@ def test_a_script_has_no_queries_and_each_text_once(tmp_path):
 @pytest.mark.parametrize(
     ("command", "cause"),
     [
-        (lambda db: sqlite3.Cursor(db).execute(ADD, (1, 1)), "other rows"),
         (lambda db: db.execute("UPDATE t SET v = ticket()"), "other rows"),
         (lambda db: db.execute("INSERT INTO t (k) VALUES (ticket() + 3)"), "fails that has worked.*UNIQUE"),
         (lambda db: failing(db, db.execute, "INSERT INTO t (k) VALUES (ticket() + 4)"), "works that has failed"),
@@ -175,16 +176,64 @@ def test_a_replay_that_differs_changes_nothing(command, cause, tmp_path):
         assert column(machine, "SELECT k || v FROM t") == ["5old"]
 
 
-def test_a_virtual_table_is_written_only_through_a_cursor_that_records(tmp_path):
+@pytest.mark.parametrize("earlier", ["never", "in the trial", "in a replay", "on every node"])
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "INSERT INTO words VALUES ('lost')",
+        "WITH one AS (SELECT 1) DELETE FROM words",
+        "INSERT INTO boxes VALUES (NULL, 1, 2)",
+        "INSERT INTO t (v) VALUES (1)",
+        "UPDATE sqlite_sequence SET seq = seq + 1",
+        "CREATE INDEX IF NOT EXISTS by_v ON t (v)",
+    ],
+)
+def test_a_write_that_would_not_be_recorded_is_refused_even_if_it_is_cached(sql, earlier, tmp_path):
     def command(db):
-        db.execute("INSERT INTO words VALUES ('recorded')")
-        sqlite3.Cursor(db).execute("INSERT INTO Words VALUES ('lost')")
+        if earlier == "in the trial":
+            db.execute(sql)
+        sqlite3.Cursor(db).execute(sql)
 
-    with opened(tmp_path / "db", SCHEMA) as machine:
-        with pytest.raises(sqlite3.DatabaseError, match="not authorized"):
+    more = "CREATE VIRTUAL TABLE boxes USING rtree(k, low, high); CREATE TABLE c (k INTEGER PRIMARY KEY AUTOINCREMENT)"
+    with opened(tmp_path / "db", f"{SCHEMA}; {more}") as machine:
+        for _ in range(2):
+            if earlier == "in a replay":
+                replayed(machine, record(machine, lambda db: db.execute(sql))[0])
+            if earlier == "on every node":
+                batch(machine, command)
+        with pytest.raises(ProposalRejected, match="only db's cursors are recorded"):
             record(machine, command)
-        script, rows = record(machine, lambda db: db.execute("INSERT INTO words VALUES ('kept')"))
-        assert replayed(machine, script) == rows
+
+
+def test_any_cursor_may_read_in_a_trial(tmp_path):
+    with opened(tmp_path / "db", SCHEMA) as machine, machine._recording(1 << 20):
+        assert machine.apply(CONTEXT, lambda db: sqlite3.Cursor(db).execute("SELECT k FROM t").fetchall()) == [(5,)]
+
+
+@pytest.mark.parametrize(
+    "end",
+    [
+        sqlite3.Connection.commit,
+        lambda db: sqlite3.Cursor(db).executescript("SELECT 1"),
+        lambda db: sqlite3.Cursor(db).execute("ROLLBACK"),
+    ],
+)
+def test_a_call_that_bypasses_db_does_not_end_a_trial(end, tmp_path):
+    with opened(tmp_path / "db", SCHEMA) as machine:
+        for _ in range(2):
+            with pytest.raises((sqlite3.DatabaseError, ProposalRejected)):
+                record(machine, lambda db: (db.execute(ADD, (1, 1)), end(db)))
+        assert column(machine) == [5]
+
+
+@pytest.mark.parametrize("sql", ["CREATE TABLE u (a)", "DROP TABLE audit", "ALTER TABLE t ADD w"])
+def test_a_query_cannot_change_the_schema_as_the_function_of_an_extension_would(sql, tmp_path):
+    def hook(db):
+        db.create_function("define", 0, lambda: machine._database.writer.own(SEEN + sql).rowcount)
+
+    with opened(tmp_path / "db", SCHEMA, on_connect=hook) as machine:
+        with pytest.raises(ProposalRejected, match="from within a function"):
+            record(machine, lambda db: db.execute("SELECT define()"))
 
 
 def test_a_function_may_write_within_a_query_but_not_within_a_write(tmp_path):

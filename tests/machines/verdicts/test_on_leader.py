@@ -27,6 +27,7 @@ from fencepost.api.handlers import levels
 from fencepost.api.machine import GetMachine, KeepState, UpgradeMachine
 from fencepost.api.proposals.envelope import RECORDED_HEAD, decode_recorded
 from fencepost.machines.sqlite import machine
+from fencepost.machines.sqlite.connection import SEEN
 from fencepost.testing import StateMachineFaulty, check_state_machine
 
 from ...embedded.upgrades import cli
@@ -48,7 +49,7 @@ def careless(db, context: ApplyContext, item: str) -> tuple[int, str]:
     if item == "rejected":
         raise ProposalRejected(note)
     if item == "unrecorded":
-        sqlite3.Cursor(db).execute("UPDATE stock SET count = count + 100")
+        sqlite3.Cursor(db).execute(f"{SEEN}UPDATE stock SET count = count + 100")  # An extension could write so.
     if item.startswith("large"):
         db.executemany("INSERT INTO idle VALUES (?)", [[bytes(1 << 20)]] * int(item[5:]))
     if item == "long":
