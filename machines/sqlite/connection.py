@@ -17,7 +17,7 @@ from ..hosts.disk.bookmarks import StateDamaged
 from .failures import code_of, is_local, storage_failure, suspected
 from .preparing import OnConnect, prepare
 from .statements import OWN_PREFIX as OWN_PREFIX
-from .statements import OWN_TRANSACTIONS, checked_verb, hides_inserts, inserted_table, refused, split
+from .statements import OWN_TRANSACTIONS, checked_verb, has_word, hides_inserts, inserted_table, refused, split
 
 ROW_TRIGGERS = f"{OWN_PREFIX}_rows_"
 """The prefix of the names of the triggers that hash written rows."""
@@ -256,6 +256,10 @@ class Connection(sqlite3.Connection):
             raise refusal from refusal.__cause__
         if is_local(error):
             raise self._local_failure(error) from error
+        if code_of(error) == sqlite3.SQLITE_MISUSE and has_word(sql, "RETURNING"):
+            # Fail the whole loan, because Python has written the first row and left its statement running.
+            self.fault = refused("executemany with RETURNING", "Python cannot run it; call execute for each row")
+            raise self.fault from error
         if self._is_caused_by_value(error, sql):
             raise sqlite3.DataError(str(error)) from error
         raise error

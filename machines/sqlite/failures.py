@@ -10,15 +10,20 @@ from ...storage.failures import disk_failure, out_of_descriptors
 from ...storage.shortage import shortage_behind
 from ..hosts.disk.bookmarks import MOVE_AWAY, StateDamaged
 
-_CAUSED_BY_STATEMENT = {
-    sqlite3.SQLITE_ERROR,
-    sqlite3.SQLITE_AUTH,
-    sqlite3.SQLITE_CONSTRAINT,
-    sqlite3.SQLITE_LOCKED,
-    sqlite3.SQLITE_MISMATCH,
-    sqlite3.SQLITE_RANGE,
-    sqlite3.SQLITE_TOOBIG,
+_CAUSED_BY_NODE = {
+    sqlite3.SQLITE_BUSY,
+    sqlite3.SQLITE_CANTOPEN,
+    sqlite3.SQLITE_CORRUPT,
+    sqlite3.SQLITE_FULL,
+    sqlite3.SQLITE_IOERR,
+    sqlite3.SQLITE_NOLFS,
+    sqlite3.SQLITE_NOMEM,
+    sqlite3.SQLITE_NOTADB,
+    sqlite3.SQLITE_PERM,
+    sqlite3.SQLITE_PROTOCOL,
+    sqlite3.SQLITE_READONLY,
 }
+"""Only these codes can stop a node. Any other fails just the statement, or one program's mistake could stop them all."""
 
 
 def code_of(error: BaseException) -> int:
@@ -27,7 +32,7 @@ def code_of(error: BaseException) -> int:
 
 
 def is_local(error: BaseException) -> bool:
-    return isinstance(error, MemoryError) or code_of(error) not in _CAUSED_BY_STATEMENT
+    return isinstance(error, MemoryError) or code_of(error) in _CAUSED_BY_NODE
 
 
 def damaged(path: Path, what: object) -> StateDamaged:

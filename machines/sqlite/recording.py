@@ -15,6 +15,7 @@ from .writer import Writer
 from .written import MODULUS
 
 _PLAIN = frozenset({type(None), bool, int, float, str, bytes})
+_FRAME_BYTES = 3
 _EXECUTE = sqlite3.Cursor.execute
 _OTHER_ROWS = (
     "it has written other rows than on the leader; write only through db and its cursors, "
@@ -48,6 +49,8 @@ class Recording:
         self._db, self._bytes_max, self._fingerprint = db, bytes_max, fingerprint
         self._statements = db.recorded
         self._bytes = 0
+        self._texts: dict[str, str] = {}
+        """Each SQL text that has been counted. The script has it only once, and so does the memory."""
         self._running: tuple[str, Any] | None = None
         """The statement that writes at this moment, and its values."""
         self._has_hash = True
@@ -63,7 +66,7 @@ class Recording:
         written = self._db.row_sum % MODULUS if self._has_hash and self._db.compares else None
         script = Script(statements, written, self._fingerprint)
         self._statements.clear()
-        self._bytes, self._has_hash = 0, True
+        self._bytes, self._texts, self._has_hash = 0, {}, True
         return _encode(script)
 
     def run(self, method: Run, cursor: Cursor, sql: str, parameters: Any) -> Cursor:
@@ -104,15 +107,21 @@ class Recording:
         # SQLite could not bind such values either, so the statement has changed nothing and is left out.
         if fails and not _can_be_stored(sql, values):
             return
-        self._statements.append((sql, encoded := msgspec.Raw(_encode(values)), fails))
-        self._bytes += len(encoded)
+        self._statements.append((self._count(sql, encoded := msgspec.Raw(_encode(values))), encoded, fails))
         if self._bytes > self._bytes_max:
             # Count again, because a rollback to a savepoint may have removed statements.
-            self._bytes = sum(len(each[1]) for each in self._statements)
+            self._bytes, self._texts = 0, {}
+            for text, each, _ in self._statements:
+                self._count(text, each)
         if self._bytes > self._bytes_max:
-            why = "the log could not hold its values; divide it, or compute the rows in SQL"
+            why = "the log could not hold its SQL and values; divide it, or compute the rows in SQL"
             self._db.fault = refused(f"writing more than {self._bytes_max} bytes from Python at once", why)
             raise self._db.fault
+
+    def _count(self, sql: str, values: msgspec.Raw) -> str:
+        """Add the least that the statement takes in the script, and return the one copy of its text."""
+        self._bytes += len(values) + _FRAME_BYTES + (0 if sql in self._texts else len(sql))
+        return self._texts.setdefault(sql, sql)
 
 
 def _can_be_stored(sql: str, values: Any) -> bool:

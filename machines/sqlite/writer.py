@@ -279,6 +279,8 @@ class Writer(Connection):
         return self.written.keeping(iter(parameters))
 
     def fail(self, error: Exception, sql: str) -> NoReturn:
+        if self.is_lent and not self.in_transaction:  # SQLite has rolled back the other proposals of the batch too.
+            raise self._local_failure(error) from error
         if self.in_transaction and (fault := self._fault_of(getattr(error, "sqlite_errorcode", 0))):
             self.fault = sqlite3.DatabaseError(fault)
             raise self.fault from error

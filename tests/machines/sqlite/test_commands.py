@@ -8,7 +8,7 @@ from contextlib import suppress
 
 import pytest
 
-from fencepost.base.errors import ProposalRejected, StorageFull
+from fencepost.base.errors import ProposalRejected, StorageError, StorageFull
 from fencepost.machines.sqlite.connection import CHECKED_CHARACTERS_MAX
 from fencepost.machines.sqlite.writer import VARIABLES_MAX
 
@@ -79,6 +79,7 @@ REJECTED = [
     (lambda db: setattr(db, "isolation_level", None), "transactions"),
     (lambda db: setattr(db, "row_factory", sqlite3.Row), "on a cursor"),
     (lambda db: db.create_function("f", 0, int), "later proposals"),
+    (lambda db: db.executemany("INSERT INTO t (v) VALUES (?) RETURNING k", [(1,), (2,)]), "execute for each row"),
     (lambda db: db.total_changes, "rowcount"),
     ("INSERT OR /**/ rollback INTO t VALUES (1, 0)", "use ABORT"),
     ("CREATE TABLE x (k UNIQUE ON CONFLICT ROLLBACK)", "use ABORT"),
@@ -248,6 +249,37 @@ def test_full_disk_is_reported_even_if_apply_swallows_it(tmp_path):
     with opened(tmp_path / "db") as machine:
         batch(machine, add(3, 10**6))
         assert column(machine) == [1, 3]
+
+
+@pytest.mark.parametrize("name", ["ABORT", "INTERNAL", "INTERRUPT", "MISUSE", "NOTFOUND", "SCHEMA", "IOERR", "NOMEM"])
+def test_only_a_code_that_means_storage_stops_the_node(tmp_path, name):
+    error = sqlite3.DatabaseError(name)
+    error.sqlite_errorcode = getattr(sqlite3, f"SQLITE_{name}")
+
+    def rows():
+        yield (1,)
+        raise error
+
+    with opened(tmp_path / "db") as machine:
+        with pytest.raises(StorageError if name in ("IOERR", "NOMEM") else sqlite3.DatabaseError):
+            machine.apply(CONTEXT, lambda db: db.executemany("INSERT INTO t (k) VALUES (?)", rows()))
+        if name not in ("IOERR", "NOMEM"):
+            batch(machine, add(2))
+            assert column(machine) == [2]
+
+
+def test_any_error_with_which_sqlite_rolls_the_batch_back_ends_the_loan(tmp_path):
+    def careless(db):
+        for key in (2, 3):
+            with suppress(Exception):
+                db.execute(add(key))
+
+    with opened(tmp_path / "db") as machine:
+        writer = machine._database.writer
+        writer.own("CREATE TEMP TRIGGER x AFTER INSERT ON t WHEN new.k = 2 BEGIN SELECT RAISE(ROLLBACK, ''); END")
+        with pytest.raises(StorageError):
+            batch(machine, add(1), careless)
+        assert column(machine) == []
 
 
 @pytest.mark.parametrize("table", ["temp.sqlite_master", "TEMP.sqlite_schema", "sqlite_temp_schema"])

@@ -265,6 +265,20 @@ def test_too_many_values_end_the_proposal_at_once_even_if_it_catches_the_error(t
         assert decode_script(record(machine, undone, 5000)[0]).statements == []
 
 
+def test_literals_count_towards_the_limit_and_a_repeated_text_counts_once(tmp_path):
+    ran = []
+
+    def write(db, keys):
+        for key in keys:
+            ran.append(db.execute(f"REPLACE INTO t (k, v) VALUES ({key}, '{'x' * 1000}')"))
+
+    with opened(tmp_path / "db", SCHEMA) as machine:
+        with pytest.raises(ProposalRejected, match="more than 5000 bytes"):
+            record(machine, lambda db: write(db, range(100)), 5000)
+        assert len(ran) == 4
+        assert len(record(machine, lambda db: write(db, [1] * 100), 5000)[0]) < 2000
+
+
 def test_a_replayed_migration_has_the_leaders_fingerprint(tmp_path):
     context = ApplyContext(1, 1, 1, 2)
     with opened(tmp_path / "a", migrations=["CREATE TABLE u (a)"]) as leader:

@@ -53,7 +53,9 @@ def careless(db, context: ApplyContext, item: str) -> tuple[int, str]:
     if item.startswith("large"):
         db.executemany("INSERT INTO idle VALUES (?)", [[bytes(1 << 20)]] * int(item[5:]))
     if item == "long":
-        db.executemany("DELETE FROM idle WHERE 0 /* {} */".format("x" * (16 << 20)), [()])
+        db.executemany(
+            "DELETE FROM idle WHERE 0 /* {} */".format("é" * (8 << 20)), [()]
+        )  # Only its bytes are too many.
     return (sum(stock(db).values()) if item == "total" else count), note
 
 
