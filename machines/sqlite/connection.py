@@ -1,23 +1,35 @@
 """The connection that is lent to the application, for one command or one view.
 
-It keeps the transaction out of the application's hands, and lets no state of the connection outlast the loan. It guards
+It keeps the batch out of the application's hands, and lets no state of the connection outlast the loan. It guards
 against mistakes, and is not a sandbox.
 """
 
 import sqlite3
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
-from itertools import count
+from itertools import count, islice
 from pathlib import Path
-from typing import Any, NamedTuple, NoReturn
+from typing import Any, NoReturn, Self
 
 from ...base.errors import StorageError
 from ..hosts.disk.bookmarks import StateDamaged
+from . import asking, pragmas
 from .failures import code_of, is_local, storage_failure, suspected
 from .preparing import OnConnect, prepare
+from .statements import (
+    ASKS,
+    CONTROLS,
+    OWN_TRANSACTIONS,
+    checked_verb,
+    has_word,
+    hides_inserts,
+    inserted_table,
+    refused,
+    split,
+)
 from .statements import OWN_PREFIX as OWN_PREFIX
-from .statements import OWN_TRANSACTIONS, checked_verb, has_word, hides_inserts, inserted_table, refused, split
+from .transactions import Kind, Savepoint, Transactions
 
 ROW_TRIGGERS = f"{OWN_PREFIX}_rows_"
 """The prefix of the names of the triggers that hash written rows."""
@@ -29,6 +41,7 @@ CHECKED_CHARACTERS_MAX = 1 << 18
 SEEN = "/* seen */ "
 """This begins each write that ``run`` has seen, so that a cursor which bypasses ``run`` never finds it in the cache."""
 CACHED_STATEMENTS = 128
+NEEDS_RULES = "From feature level 9, a proposal may use transactions and more pragmas: run  fencepost cluster upgrade"
 
 NO_ROWID = 2**63 - 1
 """No row may have this rowid, so it can stand for "nothing was inserted"."""
@@ -40,16 +53,6 @@ Run = Callable[[sqlite3.Cursor, str, Any], object]
 _execute = sqlite3.Cursor.execute
 _new_cursor = sqlite3.Connection.cursor
 """Cursors are made with this method, since only it lets a connection forget dead ones. Their class would leak."""
-
-
-class Savepoint(NamedTuple):
-    name: str
-    written: int = 0
-    """The hash of the rows that the command had written by then."""
-    enqueued: int = 0
-    """How many commands it had enqueued."""
-    recorded: int = 0
-    """How many statements a trial had recorded for the proposal."""
 
 
 def _fetching(fetch: Callable[..., Any]) -> Any:
@@ -70,7 +73,8 @@ def _fetching(fetch: Callable[..., Any]) -> Any:
 class Cursor(sqlite3.Cursor):
     """Shows each error to its connection, before the application can catch it."""
 
-    __slots__ = ("own_rowid", "sql")
+    __slots__ = ("ahead", "own_rowid", "sql")
+    ahead: Iterator[Any]
     connection: Connection
     sql: str
     own_rowid: bool
@@ -96,6 +100,18 @@ class Cursor(sqlite3.Cursor):
         if not self.connection.is_interrupted:  # Another thread may be closing an interrupted one.
             super().close()
 
+    def read_ahead(self, *, defers: bool = True) -> None:
+        """End the statement, and keep its remaining rows. If one fails, ``defers`` raises that when it is reached."""
+        rows, failure = list[Any](), None
+        try:
+            rows.extend(self)
+        except sqlite3.Error as error:
+            if not defers:
+                raise
+            failure = error
+        self.ahead, self.__class__ = _then_raising(rows, failure), _ReadAhead
+        self.connection._cursors.discard(weakref.ref(self))
+
     fetchone = _fetching(sqlite3.Cursor.fetchone)
     fetchmany = _fetching(sqlite3.Cursor.fetchmany)
     fetchall = _fetching(sqlite3.Cursor.fetchall)
@@ -110,6 +126,44 @@ class Cursor(sqlite3.Cursor):
         return super().lastrowid if table and self.connection.compiles(f"SELECT _rowid_ FROM {table}") else None
 
 
+class _ReadAhead(Cursor):
+    """The class that a cursor has from ``read_ahead`` to its next statement, so that other cursors pay nothing."""
+
+    __slots__ = ()
+
+    def execute(self, sql: str, parameters: Any = (), /) -> Any:
+        return self._reset().execute(sql, parameters)
+
+    def executemany(self, sql: str, parameters: Any, /) -> Any:
+        return self._reset().executemany(sql, parameters)
+
+    def close(self) -> None:
+        self._reset().close()
+
+    def _reset(self) -> Cursor:
+        cursor: Cursor = self
+        cursor.ahead, cursor.__class__ = iter(()), Cursor
+        return cursor
+
+    def fetchone(self) -> Any:
+        return next(self.ahead, None)
+
+    def fetchmany(self, size: int | None = None) -> list[Any]:
+        return list(islice(self.ahead, self.arraysize if size is None else size))
+
+    def fetchall(self) -> list[Any]:
+        return list(self.ahead)
+
+    def __next__(self) -> Any:
+        return next(self.ahead)
+
+
+def _then_raising(rows: list[Any], failure: Exception | None) -> Iterator[Any]:
+    yield from rows
+    if failure is not None:
+        raise failure
+
+
 class Connection(sqlite3.Connection):
     """Raises NotSupportedError for what is not allowed, and DataError for values that a statement cannot take."""
 
@@ -117,6 +171,8 @@ class Connection(sqlite3.Connection):
     """Whether the running query was interrupted, as ``interrupting.py`` describes."""
     has_called_out = has_extension = False
     """Whether SQL has called a function or collation of ``on_connect``, and whether it could do so unnoticed."""
+    is_strict = False
+    """Whether transactions and pragmas are refused, as in a proposal that every node runs under rules before 4."""
 
     def __init__(self, path: Path, mode: str, *, on_connect: OnConnect | None = None) -> None:
         super().__init__(
@@ -146,6 +202,7 @@ class Connection(sqlite3.Connection):
         """The verb of each statement that has been checked, so that it is not checked again."""
         self._checked_characters = 0
         self._cursors: set[weakref.ref[Cursor]] = set()
+        self.transactions = Transactions(weakref.proxy(self))
         super().set_authorizer(self._authorize)
         try:
             self.own("PRAGMA temp_store = FILE")  # Some builds would keep a sort of any size in memory.
@@ -160,6 +217,7 @@ class Connection(sqlite3.Connection):
         self.is_lent = False
         if self._cursors:
             self._close_cursors()
+        self.transactions.levels.clear()
         self.refusal = self.fault = None
 
     def _close_cursors(self) -> None:
@@ -168,15 +226,57 @@ class Connection(sqlite3.Connection):
                 sqlite3.Cursor.close(cursor)
         self._cursors.clear()
 
+    def _read_ahead(self) -> None:
+        for reference in self._cursors.copy():
+            if (cursor := reference()) is not None:
+                cursor.read_ahead()
+
+    def commit(self) -> None:
+        self._lent_transactions("db.commit").commit()
+
+    def rollback(self) -> None:
+        self._lent_transactions("db.rollback").rollback()
+
+    def close(self) -> None:
+        """Do nothing, because the connection is only lent."""
+        self._lent_transactions("db.close")
+
+    def __enter__(self) -> Self:
+        self._lent_transactions("`with db:`").open(Kind.BLOCK)
+        return self
+
+    def __exit__(self, kind: object, *error: object) -> Any:
+        self.transactions.leave_block(keeps=kind is None)
+
+    @property
+    def isolation_level(self) -> None:
+        return None
+
+    @isolation_level.setter
+    def isolation_level(self, level: object) -> None:
+        self._lent_transactions("db.isolation_level")
+        if level is not None:
+            raise refused("db.isolation_level", OWN_TRANSACTIONS)
+
+    def _lent_transactions(self, what: str) -> Transactions:
+        if not self.is_lent:
+            raise self._not_lent()
+        if self.is_strict:
+            raise refused(what, f"{OWN_TRANSACTIONS}. {NEEDS_RULES}")
+        return self.transactions
+
+    def _not_lent(self) -> Exception:
+        return self.failure or refused("keeping the connection", "use it only in the function that was given it")
+
     def savepoint(self, name: str) -> Savepoint:
-        """Begin a library's transaction within one loan. A reader has nothing to undo, so this does nothing."""
+        """This and the next two serve ``transactions``. A reader has nothing to undo, so they do nothing."""
         return Savepoint(name)
 
     def release(self, savepoint: Savepoint) -> None:
         pass
 
-    def roll_back(self, savepoint: Savepoint) -> None:
-        """Undo what was done since the savepoint, and leave the savepoint open."""
+    def roll_back(self, savepoint: Savepoint | None) -> None:
+        """Undo what was done since the savepoint, which stays open. None is the start of the loan."""
 
     def dispose(self) -> None:
         self._own_cursor.close()  # SQLite keeps the files open and locked for as long as any statement exists.
@@ -200,7 +300,7 @@ class Connection(sqlite3.Connection):
 
     def run(self, method: Run, cursor: Cursor, sql: str, parameters: Any) -> Cursor:
         if not self.is_lent:
-            raise self.failure or refused("keeping the connection", "use it only in the function that was given it")
+            raise self._not_lent()
         cursor.sql, cursor.own_rowid, has_ended = sql, False, False
         self.kept_row_sum, lacked_rowid, self._lacks_rowid = self.row_sum, self._lacks_rowid, False
         try:
@@ -209,6 +309,12 @@ class Connection(sqlite3.Connection):
                 method(cursor, sql if verb == "SELECT" else SEEN + sql, parameters)
                 cursor.own_rowid = own_rowid
                 has_ended = method is _execute and cursor.description is None
+            elif verb is CONTROLS:
+                method(cursor, SEEN + asking.NOTHING, parameters)  # This ends the cursor's last one.
+                self.transactions.run(sql)
+                has_ended = True
+            elif verb is ASKS:
+                method(cursor, SEEN + self._answer(sql), parameters)
             else:
                 self._run_other(verb, sql, partial(method, cursor, SEEN + sql, parameters))
         except BaseException as error:
@@ -239,7 +345,11 @@ class Connection(sqlite3.Connection):
         return verb
 
     def _checked_verb(self, sql: str) -> str:
-        return checked_verb(sql)
+        return checked_verb(sql, handles=True)
+
+    def _answer(self, pragma: str) -> str:
+        stated = pragmas.stored(_new_cursor(self).execute)  # Our own cursor holds the view's state in place.
+        return asking.answer(pragma, stated, writes=False, is_alone=True)
 
     def _forget_rowid(self) -> bool:
         """Try to set SQLite's last rowid to ``NO_ROWID``, and return whether it has that value now."""
@@ -307,7 +417,7 @@ def _forbid(names: str, why: str) -> None:
     for name in names.split():
 
         def refuse(*arguments: object, what: str = name, **named: object) -> NoReturn:
-            raise refused("`with db:`" if what == "__enter__" else f"db.{what}", why)
+            raise refused(f"db.{what}", why)
 
         standard = getattr(sqlite3.Connection, name, None)
         if callable(standard):
@@ -316,7 +426,7 @@ def _forbid(names: str, why: str) -> None:
             setattr(Connection, name, property(refuse if name == "total_changes" else standard.__get__, refuse))
 
 
-_forbid("commit rollback close __enter__ isolation_level autocommit interrupt", OWN_TRANSACTIONS)
+_forbid("autocommit interrupt", OWN_TRANSACTIONS)
 _forbid("row_factory", "the connection is shared; set it on a cursor")
 _forbid("total_changes", "it differs between nodes; use a cursor's rowcount")
 _forbid("blobopen backup serialize deserialize", "use SQL statements")

@@ -23,7 +23,7 @@ _CAUSED_BY_NODE = {
     sqlite3.SQLITE_PROTOCOL,
     sqlite3.SQLITE_READONLY,
 }
-"""Only these codes can stop a node. Any other fails just the statement, or one program's mistake could stop them all."""
+"""Only these codes can stop a node. Any other fails just the statement, or one mistake could stop them all."""
 
 
 def code_of(error: BaseException) -> int:

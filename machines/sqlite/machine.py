@@ -318,7 +318,7 @@ class SqliteMachine[C, R](DiskStateMachine[C, R], Engine):
         function: Callable[..., object] = db.executescript if isinstance(step, str) else step
         arguments = (step,) if isinstance(step, str) else (db, context)
         if keys_on:
-            db.lend(context, function, arguments)
+            db.lend(context, function, arguments, tries_keys=True)
         else:
             db.migrate(context, function, arguments, before=self._database.view)
         with storage_errors("writing", self._path):

@@ -5,6 +5,8 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from ...base.errors import ConfigurationError
+from .asking import LIKE as LIKE
+from .asking import WORDS
 from .statements import OWN_PREFIX, STATING, fingerprint, pragma_of, written_tokens
 from .tables import INTERNAL
 
@@ -18,10 +20,7 @@ DEFAULTS: Pragmas = {
     "legacy_alter_table": False,
     "ignore_check_constraints": False,
 }
-LIKE = "case_sensitive_like"
-"""This pragma is special: setting it replaces SQLite's like() for good, and only it affects queries."""
 
-_WORDS = {**dict.fromkeys(("on", "true", "yes", "1"), True), **dict.fromkeys(("off", "false", "no", "0"), False)}
 _TABLE = f"{OWN_PREFIX}_pragmas"
 _EXISTS = f"SELECT 1 FROM main.sqlite_master WHERE name = '{_TABLE}'{INTERNAL}"
 _CREATE = f"CREATE TABLE IF NOT EXISTS main.{_TABLE} (version, name, value){INTERNAL}"
@@ -40,7 +39,7 @@ def parse(given: Mapping[Any, object]) -> Pragmas:
                 f"the pragma {spelled} cannot be stated; fencepost sets those that are about storage and locking",
                 next_step=f"leave it out; a program can state {', '.join(DEFAULTS)}",
             )
-        if (is_on := _WORDS.get(str(value).strip().lower())) is None:
+        if (is_on := WORDS.get(str(value).strip().lower())) is None:
             raise ConfigurationError(f"the pragma {name} is {value!r}", next_step="set it to on or off")
         if found.setdefault(name, is_on) != is_on:
             raise ConfigurationError(f"the pragma {name} is both on and off", next_step="state it once")

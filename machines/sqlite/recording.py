@@ -80,6 +80,7 @@ class Recording:
             self._running = sql, (parameters := _adapted(parameters))
         else:
             parameters = self._each_of(sql, parameters)
+        was_writing, db.is_recording_write = db.is_recording_write, True
         try:
             Connection.run(db, method, cursor, sql, parameters)
         except sqlite3.ProgrammingError:  # The statement has not begun, for example because its cursor is closed.
@@ -89,6 +90,8 @@ class Recording:
             # Record it too, because the application may catch the error, and some of its rows may stay.
             self._add(fails=True)
             raise
+        finally:
+            db.is_recording_write = was_writing
         self._add(fails=False)
         return cursor
 
@@ -174,7 +177,7 @@ def _value(given: Any) -> Any:
 
 def replay(db: Writer, script: Script) -> None:
     """Run the script's statements. Call this through ``Writer.lend``. Raises :class:`NotReplayed`."""
-    statements = script.statements
+    statements, db.written.unnamed = script.statements, None  # The names count, as they did in the trial.
     for text, values, fails in statements:
         sql: Any = statements[text][0] if isinstance(text, int) else text
         try:

@@ -24,8 +24,14 @@ _TOKEN = re.compile(
     re.DOTALL | re.VERBOSE,
 )
 _MAY_WRITE = re.compile("INTO|UPDATE|DELETE", re.IGNORECASE)
+CONTROLS, ASKS = "controls a transaction", "asks for a pragma"
+"""These replace the verbs of the statements that ``transactions.py`` and ``asking.py`` handle in SQLite's place."""
+FINDS_VIRTUAL = "finds virtual tables"
+"""This replaces the verb of a query for which ``finds_virtual_tables`` is true."""
+_IS_VIRTUAL = re.compile(r" (?:WHERE|AND|OR) (?:\w+ \. )?ROOTPAGE (?:= =|=|>|! =|< >) 0(?= (?:AND |OR |ORDER |\) |$))")
+_HANDLED = {**dict.fromkeys(("BEGIN", "COMMIT", "END", "ROLLBACK", "SAVEPOINT", "RELEASE"), CONTROLS), "PRAGMA": ASKS}
 _REFUSED_VERBS = {
-    **dict.fromkeys(("BEGIN", "COMMIT", "END", "ROLLBACK", "SAVEPOINT", "RELEASE"), OWN_TRANSACTIONS),
+    **dict.fromkeys(_HANDLED, OWN_TRANSACTIONS),
     **dict.fromkeys(("ATTACH", "DETACH"), "only this database is replicated"),
     "PRAGMA": "fencepost configures the connection; to inspect a table, select from pragma_table_info()",
     "VACUUM": "it cannot run in a transaction",
@@ -49,6 +55,12 @@ def written_tokens(sql: str) -> list[str]:
     return [token for token in _TOKEN.findall(sql) if token not in ("", ";")]
 
 
+def unquoted(token: str) -> str:
+    if (quote := token[:1]) == "[":
+        return token[1:-1]
+    return token[1:-1].replace(quote * 2, quote) if quote in ("'", '"', "`") else token
+
+
 def _tokens(sql: str) -> list[str]:
     """The tokens, with words in upper case unless they are quoted."""
     return [token if token[0] in "'\"`[" else token.upper() for token in written_tokens(sql)]
@@ -63,14 +75,17 @@ def _words(tokens: list[str]) -> str:
     return " ".join(["", *("?" if token[0] in "'\"`[" else token for token in tokens), ""])
 
 
-def checked_verb(statement: str, *, defers: bool = True, migrates: bool = False) -> str:
+def checked_verb(statement: str, *, defers: bool = True, migrates: bool = False, handles: bool = False) -> str:
     """The statement's first word. Raises NotSupportedError if the statement could break a batch.
 
-    ``defers`` allows deferred keys, and ``migrates`` the pragmas that are harmless in a migration.
+    ``defers`` allows deferred keys, and ``migrates`` the pragmas that are harmless in a migration. With ``handles``,
+    the caller takes care of transactions and of the other pragmas.
     """
     tokens = _tokens(statement)
     if migrates and ((name := pragma_of(statement)) in MIGRATION_PRAGMAS or name.startswith(STATING)):
         return "PRAGMA"
+    if handles and tokens and tokens[0] in _HANDLED:
+        return _HANDLED[tokens[0]]
     # Look past EXPLAIN, because some pragmas take effect as soon as they are compiled.
     verb = next((token for token in tokens if token not in ("EXPLAIN", "QUERY", "PLAN")), "")
     if verb in _REFUSED_VERBS:
@@ -85,12 +100,22 @@ def checked_verb(statement: str, *, defers: bool = True, migrates: bool = False)
 
 
 def only_reads(statement: str, verb: str | None = None) -> bool:
-    """Whether the statement is a query. Passing its ``verb`` saves time."""
+    """Whether a trial need not record the statement. ``verb`` is what ``checked_verb`` has said, if it was asked."""
     if verb is None:
         verb = next(iter(_tokens(statement)), "")
     if verb == "WITH":
         return not _MAY_WRITE.search(statement) or {"INTO", "UPDATE", "DELETE"}.isdisjoint(_tokens(statement))
-    return verb in ("SELECT", "VALUES", "EXPLAIN") or (verb == "PRAGMA" and pragma_of(statement) in INSPECTING_PRAGMAS)
+    if verb == "PRAGMA":
+        return pragma_of(statement) in INSPECTING_PRAGMAS
+    return verb in ("SELECT", "VALUES", "EXPLAIN", CONTROLS, ASKS, FINDS_VIRTUAL)
+
+
+def finds_virtual_tables(query: str) -> bool:
+    """Whether the query uses ``rootpage`` only to compare it with 0, which has the same result on every node."""
+    if "rootpage" not in query.lower():
+        return False
+    rest, tests = _IS_VIRTUAL.subn("", " ".join(["", *_tokens(query), ""]).replace("COUNT ( * )", ""))
+    return tests > 0 and "ROOTPAGE" not in rest.upper() and " * " not in rest
 
 
 def pragma_of(statement: str) -> str:

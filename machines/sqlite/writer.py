@@ -8,15 +8,28 @@ from typing import Any, NoReturn
 
 from ..applying.program import RULES_VERSION
 from ..protocols import ApplyContext
-from . import dropping, orphans, pragmas, timeless
-from .connection import CACHED_STATEMENTS, NO_ROWID, OWN_PREFIX, ROW_VERBS, SEEN, Connection, Savepoint
+from . import asking, dropping, orphans, pragmas, timeless
+from .connection import CACHED_STATEMENTS, NEEDS_RULES, NO_ROWID, OWN_PREFIX, ROW_VERBS, SEEN, Connection
 from .deferred import Deferred
 from .failures import code_of, storage_failure
 from .functions import Functions
 from .preparing import OnConnect
-from .statements import INSPECTING_PRAGMAS, MIGRATION_PRAGMAS, checked_verb, has_word, only_reads, pragma_of, refused
+from .statements import (
+    ASKS,
+    CONTROLS,
+    FINDS_VIRTUAL,
+    INSPECTING_PRAGMAS,
+    MIGRATION_PRAGMAS,
+    checked_verb,
+    finds_virtual_tables,
+    has_word,
+    only_reads,
+    pragma_of,
+    refused,
+)
 from .tables import INTERNAL, quoted
 from .temporary import TEMPORARY
+from .transactions import Savepoint
 from .written import Written
 
 REJECTING = (sqlite3.IntegrityError, sqlite3.DataError, sqlite3.NotSupportedError)
@@ -33,8 +46,8 @@ _SETTINGS = (
     "secure_delete = ON",
 )
 _LOCAL_TABLES = {"dbstat", "sqlite_dbpage", "sqlite_stmt", "sqlite_temp_master", "pragma_data_version"}
-# Full-text indexes and ALTER TABLE use these three pragmas internally.
-_HARMLESS_PRAGMAS = INSPECTING_PRAGMAS | {"data_version", "page_size", "quick_check"}
+# Full-text indexes and ALTER TABLE use the first three pragmas internally.
+_HARMLESS_PRAGMAS = INSPECTING_PRAGMAS | {"data_version", "page_size", "quick_check", asking.UNKNOWN_PRAGMA}
 _MIGRATING = _HARMLESS_PRAGMAS | MIGRATION_PRAGMAS
 _WRITING = {sqlite3.SQLITE_INSERT, sqlite3.SQLITE_UPDATE, sqlite3.SQLITE_DELETE, sqlite3.SQLITE_DROP_TABLE}
 _DEFINING = {sqlite3.SQLITE_INSERT, sqlite3.SQLITE_DELETE}
@@ -90,6 +103,14 @@ class Writer(Connection):
         self.written = Written(self)
         self.recorded: list[tuple[str, Any, bool]] = []
         """During a trial, the statements that have been recorded for the current proposal."""
+        self.is_recording_write = False
+        """Whether the running statement is one that every node will replay."""
+        self._switched: dict[str, bool] = {}
+        """The pragmas that the proposal has changed."""
+        self._is_changed = False
+        """Whether the loan has changed a pragma, or has left a statement in the cache that only a trial may run."""
+        self._tries_keys = self._finds_virtual = False
+        self._enqueued_before = self._recorded_before = 0
         self._has_unseen = False
         """Whether the cache of statements may hold a write that has bypassed ``run``."""
         try:
@@ -141,6 +162,7 @@ class Writer(Connection):
         for name, is_on in self.pragmas.items():
             if name != pragmas.LIKE or is_on != earlier[name]:
                 self._control(f"PRAGMA {name} = {is_on:d}")
+        self._switched, self._is_changed = {}, False
 
     def _guard_deferred(self) -> None:
         if self.pragmas["foreign_keys"]:
@@ -175,14 +197,24 @@ class Writer(Connection):
         """Whether a trial is running. The program then runs only on this node, and need not be deterministic."""
         return "run" in vars(self)
 
+    @property
+    def _is_alone(self) -> bool:
+        """Whether no other node will run the current statement."""
+        return self.is_recording and not self.is_recording_write
+
     def discard(self) -> None:
         """Roll back the open batch, if there is one, and forget its failure."""
         self.failure = None
         if self.in_transaction:
             self._control(f"ROLLBACK{INTERNAL}")
 
-    def lend[T](self, context: ApplyContext, function: Callable[..., T], arguments: tuple[Any, ...]) -> T:
-        """Call ``function(*arguments)`` in the batch, and undo its changes if it raises."""
+    def lend[T](
+        self, context: ApplyContext, function: Callable[..., T], arguments: tuple[Any, ...], *, tries_keys: bool = False
+    ) -> T:
+        """Call ``function(*arguments)`` in the batch, and undo its changes if it raises.
+
+        ``tries_keys`` is for a migration that will run with foreign keys off if it fails. A pragma asks for that.
+        """
         functions = self._functions
         self.row_sum, self.refusal, self.fault, self._met_high_rowid = 0, None, None, False
         if (rules := context.__dict__.get("rules", RULES_VERSION)) != self._rules:
@@ -190,6 +222,12 @@ class Writer(Connection):
             self._rules, self._checked = rules, {}
         if not self.in_transaction or self._has_migrated is not self.is_migrating:
             self._begin_anew()
+        if self._is_changed:  # A failure has kept the last loan from doing this.
+            self._configure()
+        is_recording, self._tries_keys = self.is_recording, tries_keys
+        self.is_strict = rules < 4 and not is_recording
+        self.written.unnamed = () if rules >= 4 and not is_recording else None
+        self._enqueued_before, self._recorded_before = len(context.__dict__.get("enqueued") or ()), len(self.recorded)
         self._lacks_rowid = self._control("SAVEPOINT command").lastrowid == NO_ROWID and rules >= 2
         functions.time_ns, functions.used_time = context.time_ns, False
         self._context, self._changed_schema, self.is_lent = context, False, True
@@ -209,9 +247,13 @@ class Writer(Connection):
             if not isinstance(error, Exception | KeyboardInterrupt):
                 # Wrap sys.exit or an extension's panic, which would otherwise stop every node.
                 raise RuntimeError(f"{type(error).__name__}: {error}") from error
+            if not self.is_strict and (cause := _rejection_within(error)):
+                raise cause from None
             raise
         finally:
-            self._control("RELEASE command")
+            self._control("RELEASE command")  # This also releases the savepoints that the application has left open.
+            if self._is_changed:
+                self._configure()
         return result
 
     def migrate(
@@ -238,19 +280,23 @@ class Writer(Connection):
     def release(self, savepoint: Savepoint) -> None:
         self._control_within(f"RELEASE {savepoint.name}")
 
-    def roll_back(self, savepoint: Savepoint) -> None:
-        # Always close the cursors. SQLite would end them only after a schema change in the batch, which varies by node.
-        self._close_cursors()
+    def roll_back(self, savepoint: Savepoint | None) -> None:
+        savepoint = savepoint or Savepoint("command", 0, self._enqueued_before, self._recorded_before)
+        # Always end the statements. SQLite would do so only after a schema change in the batch, which varies by node.
+        if self.is_strict:
+            self._close_cursors()
+        else:
+            self._read_ahead()
         self._control_within(f"ROLLBACK TO {savepoint.name}")
         self.row_sum = savepoint.written
         del (self._context._enqueued() or [])[savepoint.enqueued :]
-        # A rollback leaves the pragmas of a migration in force, so they stay in the recording.
+        # A rollback leaves pragmas in force, so they stay in the recording.
         undone = self.recorded[savepoint.recorded :]
-        self.recorded[savepoint.recorded :] = [each for each in undone if self.is_migrating and pragma_of(each[0])]
+        self.recorded[savepoint.recorded :] = [each for each in undone if pragma_of(each[0])]
 
     def _control_within(self, sql: str) -> None:
         if not self.is_lent:
-            raise self.failure or refused("keeping the connection", "use it only in the function that was given it")
+            raise self._not_lent()
         try:
             self.own(SEEN + sql)
         except sqlite3.Error as error:
@@ -319,7 +365,23 @@ class Writer(Connection):
         return self.failure
 
     def _checked_verb(self, sql: str) -> str:
-        return checked_verb(sql, defers=self._rules >= 3, migrates=self.is_migrating)
+        verb = checked_verb(sql, defers=self._rules >= 3, migrates=self.is_migrating, handles=True)
+        if verb == "SELECT" and self._rules >= 4 and finds_virtual_tables(sql):
+            return FINDS_VIRTUAL
+        if verb is not ASKS and verb is not CONTROLS:
+            return verb
+        switches = verb is ASKS and not self.is_strict and asking.switched_by(sql, {**self.pragmas, **self._switched})
+        if self._tries_keys and pragma_of(sql) in MIGRATION_PRAGMAS:
+            return checked_verb(sql)
+        if self.is_strict or (switches and self._rules < 4):
+            try:
+                checked_verb(sql)
+            except sqlite3.NotSupportedError as error:
+                raise sqlite3.NotSupportedError(f"{error}. {NEEDS_RULES}") from None
+        return "PRAGMA" if switches else verb
+
+    def _answer(self, pragma: str) -> str:
+        return asking.answer(pragma, {**self.pragmas, **self._switched}, writes=True, is_alone=self._is_alone)
 
     def _forget_rowid(self) -> bool:
         if self._rules < 2:
@@ -343,6 +405,13 @@ class Writer(Connection):
             raise refused("EXPLAIN in a proposal", "its result differs between nodes; use it in a query")
         if verb == "PRAGMA":
             self._run_pragma(sql, run)
+            return
+        if verb is FINDS_VIRTUAL:
+            self._finds_virtual = True
+            try:
+                run()
+            finally:
+                self._finds_virtual = False
             return
         is_timed = self._rules >= 2
         if is_timed:
@@ -370,6 +439,13 @@ class Writer(Connection):
                 self.written.watch(created=True)
 
     def _run_pragma(self, sql: str, run: Callable[[], object]) -> None:
+        if not self.is_migrating:
+            self._read_ahead()  # SQLite compiles every statement again, and may abort one that is running.
+            self._switched |= asking.switched_by(sql, {**self.pragmas, **self._switched})
+            self._is_changed = True
+            with self._unchecked():
+                run()
+            return
         if not (stated := pragmas.stated_by(sql)):
             run()
             return
@@ -446,15 +522,24 @@ class Writer(Connection):
             self._touched.add(name)
         if action == sqlite3.SQLITE_FUNCTION and self._rules < 2 and detail in self.added:
             return sqlite3.OperationalError(f"no such function: {detail}")
+        if action == sqlite3.SQLITE_PRAGMA and name in INSPECTING_PRAGMAS and (self._rules >= 4 or self._is_alone):
+            return None  # A library that inspects every table also meets ours.
+        if action == sqlite3.SQLITE_PRAGMA and name in asking.LOCAL_PRAGMAS and self._is_alone:
+            return None
         if name.startswith(OWN_PREFIX) or detail.lower().startswith(OWN_PREFIX):
             return refused(f"a name that starts with {OWN_PREFIX}", "those tables are fencepost's own")
         if action == sqlite3.SQLITE_DROP_TABLE and name in self._children:
             why = f"that could silently delete rows of {self._children[name][-1]}, which refers to it"
             return refused(f"dropping {name}", f"{why}; to keep them, copy both tables, and drop that one first")
         if action == sqlite3.SQLITE_READ:
-            is_local = name in _LOCAL_TABLES or (name, detail) == ("sqlite_master", "rootpage")
+            is_local = name in _LOCAL_TABLES or (
+                (name, detail) == ("sqlite_master", "rootpage") and not self._finds_virtual
+            )
             if not detail and self._rules >= 2:  # Without a column, SQLite passes the names as they are written.
                 is_local |= name == "sqlite_temp_schema" or (database or "").lower() == "temp"
+            if is_local and name.endswith(("_master", "_schema")) and self._is_alone:
+                self._is_changed = True
+                return None
             # Allow the catalogue during a change of the schema, because SQLite itself reads it then.
             if is_local and not (self._changes_schema and name.endswith("_master")):
                 return refused(f"reading {name}.{detail or '*'}", "it differs between nodes")
@@ -463,3 +548,10 @@ class Writer(Connection):
         if action == sqlite3.SQLITE_CREATE_VTABLE and detail.lower() in _LOCAL_TABLES:
             return refused(detail, "it differs between nodes")
         return super()._objection(action, name, detail, database)
+
+
+def _rejection_within(error: BaseException) -> BaseException | None:
+    """The error of SQLite that a library, such as peewee, has replaced by a class of its own with the same name."""
+    cause = error.__cause__ or error.__context__
+    is_wrapped = isinstance(cause, REJECTING) and type(cause).__name__ == type(error).__name__
+    return cause if is_wrapped and not isinstance(error, sqlite3.Error) else None

@@ -35,16 +35,23 @@ _WATCHED_SHADOWS = f"SELECT name FROM sqlite_master t WHERE name IN ({_WATCHED})
 
 
 class Written:
-    __slots__ = ("_db", "is_behind")
+    __slots__ = ("_db", "is_behind", "unnamed")
 
     def __init__(self, db: Connection) -> None:
         self._db = db
         self.is_behind = False
         """Whether the triggers are those of an earlier schema."""
+        self.unnamed: tuple[int, ...] | None = None
+        """The tables that the command has created, whose rows count without the table's name. None if names all count.
+
+        A library gives a scratch table a random name, and the nodes that run it must still agree.
+        """
         sqlite3.Connection.create_function(db, _ADD, -1, self._add)
         self._define_fold()
 
-    def _add(self, *values: object) -> None:
+    def _add(self, *values: Any) -> None:
+        if self.unnamed and values[0] in self.unnamed:
+            values = values[0] % 2, *values[1:]
         # Sum the cubes, because a CRC is linear, and in a plain sum the changes of two rows could cancel out.
         seed = crc32c(encode(values)) + 0x9E3779B97F4A7C15
         self._db.row_sum += seed * seed * seed
@@ -79,6 +86,8 @@ class Written:
                 trigger = f"{ROW_TRIGGERS}{next(db.numbers)}"
                 db.own(f"CREATE TEMP TRIGGER {trigger} AFTER {event} ON {target} BEGIN SELECT {call}; END")
             if created:
+                if self.unnamed is not None:
+                    self.unnamed += _tag(table, 0), _tag(table, 1)
                 db.own(f"SELECT count({stored}) FROM {target} AS new{INTERNAL}").fetchall()
 
     def before_alter(self, table: str | None, *, drops_column: bool) -> bool:
@@ -118,6 +127,10 @@ class Written:
             self._db.own(f"DROP TRIGGER temp.{trigger}")
 
 
+def _tag(table: Table, kind: int) -> int:
+    return int(crc32c(table.name.encode())) * 2 + kind
+
+
 def _call(table: Table, kind: int, row: str, columns: tuple[str, ...]) -> str:
     values = []
     for column in columns:
@@ -126,7 +139,7 @@ def _call(table: Table, kind: int, row: str, columns: tuple[str, ...]) -> str:
     if len(values) > COLUMNS_PER_CALL:
         starts = range(0, len(values), COLUMNS_PER_CALL)
         values = [f"{_FOLD}({', '.join(values[start : start + COLUMNS_PER_CALL])})" for start in starts]
-    return f"{_ADD}({crc32c(table.name.encode()) * 2 + kind}, {', '.join(values)})"
+    return f"{_ADD}({_tag(table, kind)}, {', '.join(values)})"
 
 
 def _arguments(value: str) -> str:

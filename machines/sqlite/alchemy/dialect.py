@@ -9,6 +9,7 @@ from sqlalchemy.dialects.sqlite.pysqlite import SQLiteDialect_pysqlite
 from sqlalchemy.util import OrderedSet
 
 from ..statements import OWN_PREFIX, OWN_TRANSACTIONS, refused
+from ..transactions import Kind
 from .defaults import ExecutionContext
 
 URL = "sqlite+fencepost://"
@@ -29,15 +30,18 @@ class Dialect(SQLiteDialect_pysqlite):
         if level != "SERIALIZABLE":
             raise refused(f"the isolation level {level}", OWN_TRANSACTIONS)
 
+    # These three and ``do_execute`` send no SQL that the rules before version 4 refuse.
+
     def do_savepoint(self, connection: Any, name: str) -> None:
-        connection.connection.savepoint(name)
+        connection.connection.transactions.open(Kind.NAMED, name)
 
     def do_release_savepoint(self, connection: Any, name: str) -> None:
-        connection.connection.release(name)
+        transactions = connection.connection.transactions
+        transactions.close(transactions.named(name))
 
     def do_rollback_to_savepoint(self, connection: Any, name: str) -> None:
-        connection.connection.rollback_to(name)
-        connection.connection.release(name)  # Each open savepoint slows down every later write.
+        connection.connection.undo(connection.connection.transactions.named(name))
+        self.do_release_savepoint(connection, name)  # Each open savepoint slows down every later write.
 
     def do_execute(self, cursor: Any, statement: str, parameters: Any, context: Any = None) -> None:
         if match := _REFLECTION.fullmatch(statement):

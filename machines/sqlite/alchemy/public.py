@@ -6,9 +6,9 @@ import inspect
 import os
 import sqlite3
 from collections.abc import Callable
-from functools import update_wrapper
+from functools import partial, update_wrapper
 from importlib.util import find_spec
-from typing import TYPE_CHECKING, Any, Concatenate
+from typing import TYPE_CHECKING, Any, Concatenate, Protocol, overload
 
 from ....base.errors import ConfigurationError
 from ....base.signatures import signature_of
@@ -18,28 +18,49 @@ from ...protocols import ApplyContext
 if TYPE_CHECKING:
     from alembic.config import Config
     from sqlalchemy import MetaData
-    from sqlalchemy.orm import Session
+    from sqlalchemy.orm import Session, sessionmaker
+
+    from .sessions import Maker
 
 
-def with_session[**P, R](
-    function: Callable[Concatenate[Session, P], R],
-) -> Callable[Concatenate[sqlite3.Connection, P], R]:
+type _Lending[**P, R] = Callable[Concatenate[sqlite3.Connection, P], R]
+
+
+class _Decorator[S](Protocol):
+    def __call__[**P, R](self, function: Callable[Concatenate[S, P], R], /) -> _Lending[P, R]: ...
+
+
+@overload
+def with_session[S: Session](function: type[S] | sessionmaker[S]) -> _Decorator[S]: ...  # type: ignore[overload-overlap]
+@overload
+def with_session[**P, R](function: Callable[Concatenate[Session, P], R]) -> _Lending[P, R]: ...
+def with_session(function: Callable[..., Any]) -> Callable[..., Any]:
     """Give an ``apply``, a migration or a query of a :class:`SqliteMachine` a SQLAlchemy session in place of ``db``.
 
     The session is new for each call, and is flushed when the function returns. ``commit``, ``rollback`` and
     ``begin_nested`` act within the proposal, also on what it has enqueued: an exception still undoes all of it.
     A call with a session in place of ``db`` uses that session.
 
+    For sessions of your own, write ``@with_session(Session)``, with a subclass such as SQLModel's or with a
+    ``sessionmaker``. Its options and listeners apply, and its engine is not used.
+
     Unless the machine has ``apply_on="leader"``, the first use of a column default that Python computes logs a warning.
     """
     _require_sqlalchemy()
+    from . import sessions
+
+    make = sessions.maker_of(function)
+    return _lending(sessions.PLAIN, function) if make is None else partial(_lending, make)
+
+
+def _lending[**P, R](make: Maker, function: Callable[Concatenate[Any, P], R]) -> _Lending[P, R]:
     from . import sessions
 
     if inspect.iscoroutinefunction(function) or inspect.isgeneratorfunction(function):
         raise ConfigurationError(f"{function.__name__} is async or a generator", next_step="pass a plain function")
 
     def call(db: sqlite3.Connection, /, *arguments: P.args, **named: P.kwargs) -> R:
-        return sessions.run(db, lambda session: function(session, *arguments, **named))
+        return sessions.run(db, lambda session: function(session, *arguments, **named), make)
 
     # Copy the annotations for the codecs, and name the function and the library for the hash of the build.
     update_wrapper(call, _function_of(function))

@@ -21,6 +21,7 @@ from ....base.errors import ConfigurationError
 from ...protocols import ApplyContext
 from ..connection import Connection
 from ..statements import fingerprint, refused
+from ..transactions import Kind
 from ..writer import Writer
 from .dialect import Dialect
 from .driver import Driver
@@ -106,31 +107,24 @@ class _Driver(Driver):
 
     def __init__(self, db: Connection) -> None:
         super().__init__(db)
-        self.release()
+        db.transactions.close(self.level)
         self.autocommits = False
 
-    def execute(self, sql: str, parameters: Any = ()) -> Any:
-        """A revision may use these shortcuts of ``sqlite3`` on ``op.get_bind().connection``."""
-        return self.cursor().execute(sql, parameters)
-
-    def executemany(self, sql: str, rows: Any) -> Any:
-        return self.cursor().executemany(sql, rows)
-
-    def executescript(self, script: str) -> Any:
-        return self.cursor().executescript(script)
+    @property
+    def _has_begun(self) -> bool:
+        return self.level in self.db.transactions.levels
 
     def begin(self) -> None:
-        if not self._savepoints:
-            self.savepoint("revision")
+        if not self._has_begun:
+            self.level = self.db.transactions.open(Kind.LIBRARY)
 
     def commit(self) -> None:
-        if self._savepoints:
-            self.release("revision")
-            self._savepoints.clear()
+        if self._has_begun:
+            self.db.transactions.close(self.level)
 
     def rollback(self) -> None:
-        if self._savepoints:
-            self.rollback_to("revision")
+        if self._has_begun:
+            self.undo(self.level)
             self.commit()
 
 

@@ -49,11 +49,6 @@ def reject(db):
     raise ProposalRejected("no funds")
 
 
-def use_with(db):
-    with db:
-        pass
-
-
 REJECTED = [
     (reject, "no funds"),
     (lambda db: reject(db.executescript("ALTER TABLE t RENAME TO u; DROP TABLE counted; CREATE TABLE x (k)")), "funds"),
@@ -72,18 +67,17 @@ REJECTED = [
     (add(LARGEST), "rowid"),
     (f"UPDATE t SET k = {LARGEST} WHERE k = 1", "rowid"),
     (f"INSERT OR IGNORE INTO counted VALUES ({LARGEST}, NULL)", "rowid"),
-    *[(sql, "transactions") for sql in ("COMMIT", "; /**/ end", "BEGIN", "ROLLBACK", "RELEASE command", use_with)],
-    (lambda db: db.commit(), "transactions"),
-    (lambda db: db.cursor().connection.rollback(), "transactions"),
-    (lambda db: db.executescript(f"{add(8)}; COMMIT"), "transactions"),
-    (lambda db: setattr(db, "isolation_level", None), "transactions"),
+    (lambda db: reject(db.executescript(f"{add(8)}; COMMIT; BEGIN; {add(9)}; SAVEPOINT command")), "funds"),
+    (lambda db: setattr(db, "isolation_level", "DEFERRED"), "transactions"),
+    (lambda db: setattr(db, "autocommit", False), "transactions"),
+    ("EXPLAIN COMMIT", "transactions"),
     (lambda db: setattr(db, "row_factory", sqlite3.Row), "on a cursor"),
     (lambda db: db.create_function("f", 0, int), "later proposals"),
     (lambda db: db.executemany("INSERT INTO t (v) VALUES (?) RETURNING k", [(1,), (2,)]), "execute for each row"),
     (lambda db: db.total_changes, "rowcount"),
     ("INSERT OR /**/ rollback INTO t VALUES (1, 0)", "use ABORT"),
     ("CREATE TABLE x (k UNIQUE ON CONFLICT ROLLBACK)", "use ABORT"),
-    ("PRAGMA defer_foreign_keys = ON", "PRAGMA"),
+    ("PRAGMA foreign_keys = OFF", "PRAGMA"),
     ("ATTACH ':memory:' AS other", "ATTACH"),
     ("CREATE TEMP TABLE x (k)", "temporary"),
     ("CREATE TABLE temp.x (k)", "temporary"),
@@ -211,7 +205,9 @@ def test_kept_cursor_or_connection_holds_nothing(machine):
             kept.connection.execute("SELECT 1")
 
 
-@pytest.mark.parametrize("sql", [add(7), "COMMIT", "CREATE TEMP TABLE t (k)", "DROP TABLE days", "SELECT json('{')"])
+@pytest.mark.parametrize(
+    "sql", [add(7), "PRAGMA user_version = 7", "CREATE TEMP TABLE t (k)", "DROP TABLE days", "SELECT json('{')"]
+)
 def test_view_is_read_only_and_stays_fixed_after_an_error(machine, sql):
     with machine.view() as db:
         batch(machine, add(1))

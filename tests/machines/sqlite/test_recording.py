@@ -231,9 +231,11 @@ def test_a_query_cannot_change_the_schema_as_the_function_of_an_extension_would(
     def hook(db):
         db.create_function("define", 0, lambda: machine._database.writer.own(SEEN + sql).rowcount)
 
-    with opened(tmp_path / "db", SCHEMA, on_connect=hook) as machine:
-        with pytest.raises(ProposalRejected, match="from within a function"):
-            record(machine, lambda db: db.execute("SELECT define()"))
+    with (
+        opened(tmp_path / "db", SCHEMA, on_connect=hook) as machine,
+        pytest.raises(ProposalRejected, match="within a f"),
+    ):
+        record(machine, lambda db: db.execute("SELECT define()"))
 
 
 def test_a_function_may_write_within_a_query_but_not_within_a_write(tmp_path):

@@ -14,6 +14,7 @@ import pytest
 from sqlalchemy import (
     JSON,
     Column,
+    Engine,
     ForeignKey,
     Index,
     Integer,
@@ -32,7 +33,7 @@ from sqlalchemy import (
     update,
 )
 from sqlalchemy.ext.automap import automap_base
-from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, relationship
+from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, relationship, scoped_session, sessionmaker
 from structlog.testing import capture_logs
 
 from fencepost import (
@@ -130,7 +131,7 @@ async def test_node_applies_migrates_and_reads_through_sessions(tmp_path):
         lambda session: session.execute(insert(Note).values(text="first")),
         lambda session: session.execute(insert(tagged).values(note=9)),
         lambda session: session.execute(select(func.random())),
-        lambda session: session.execute(text("COMMIT")),
+        lambda session: session.execute(text("VACUUM")),
         lambda session: session.connection().engine.connect(),
     ],
 )
@@ -468,3 +469,78 @@ from fencepost import SqliteMachine, with_session
 with_session(print)"""
     done = run_process([sys.executable, "-c", program], exits=None)
     assert "ConfigurationError: SQLAlchemy is not installed" in done.stderr
+
+
+def test_the_programs_own_sessionmaker_keeps_its_class_options_and_listeners_but_not_its_engine(machine, tmp_path):
+    other = create_engine(f"sqlite:///{tmp_path}/other.db")
+
+    class Routing(Session):
+        def get_bind(self, *arguments, **options):
+            return other
+
+        def texts(self):
+            return self.scalars(select(Note.text).order_by(Note.id)).all()
+
+    maker = sessionmaker(other, class_=Routing, binds={Note: other}, autoflush=False, info={"by": "Ada"})
+
+    @with_session(maker)
+    def command(session):
+        session.add(Note(text="undone"))
+        session.flush()
+        session.rollback()
+        session.add(Note(text="second"))
+        return session.texts()
+
+    @event.listens_for(maker, "before_flush")
+    def sign(session, *unused):
+        for note in session.new:
+            note.text += f" by {session.info['by']}"
+
+    assert batch(machine, command) == [["first"]]
+    with machine.view() as db:
+        assert with_session(Routing)(Routing.texts)(db) == ["first", "second by Ada"]
+    assert not (tmp_path / "other.db").exists()
+    with pytest.raises(ConfigurationError, match="cannot use"):
+        with_session(scoped_session(maker))
+
+
+def test_listeners_on_all_engines_may_set_the_usual_pragmas_and_begin_by_themselves(machine):
+    def connect(connection, record):
+        before, connection.autocommit, connection.isolation_level = connection.autocommit, True, None
+        with closing(connection.cursor()) as cursor:
+            for pragma in ("foreign_keys=ON", "journal_mode=WAL", "synchronous=NORMAL"):
+                cursor.execute(f"PRAGMA {pragma}")
+        connection.execute("PRAGMA busy_timeout = 30000")
+        connection.autocommit = before
+
+    def command(session):
+        session.add(Note(text="kept"))
+        session.commit()
+        with session.begin_nested():
+            session.add(Note(text="undone"))
+        session.rollback()
+        session.add(Note(text="last"))
+
+    listeners = {"connect": connect, "begin": lambda connection: connection.exec_driver_sql("BEGIN")}
+    for name, listener in listeners.items():
+        event.listen(Engine, name, listener)
+    try:
+        batch(machine, with_session(command))
+        with machine.view() as db:
+            assert with_session(lambda session: session.scalar(select(func.count(Note.id))))(db) == 3
+    finally:
+        for name, listener in listeners.items():
+            event.remove(Engine, name, listener)
+    assert texts(machine) == ["first", "kept", "last"]
+
+
+def test_a_session_that_has_failed_leaves_the_proposals_own_transaction_as_it_was(machine):
+    def command(db):
+        db.execute("BEGIN")
+        db.execute("DELETE FROM notes")
+        with suppress(KeyError):
+            with_session(lambda session: {}[0])(db)
+        db.execute("ROLLBACK")
+
+    batch(machine, command)
+    assert texts(machine) == ["first"]

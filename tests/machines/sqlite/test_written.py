@@ -9,7 +9,7 @@ import pytest
 from fencepost import ApplyContext, ProposalRejected
 from fencepost.machines.sqlite.written import COLUMNS_PER_CALL, VALUE_LENGTH_MAX
 
-from .support import CONTEXT, DIFFERENT_VALUES, EVERY_KIND, FILLING, SCHEMA, WIDE, batch, opened, script, written
+from .support import CONTEXT, DIFFERENT_VALUES, EVERY_KIND, FILLING, SCHEMA, WIDE, batch, opened, script, under, written
 
 TABLES = f"""{SCHEMA} INSERT INTO t VALUES (1, 'a'), (2, 'b');
 CREATE TABLE u (k INTEGER PRIMARY KEY, v);
@@ -58,7 +58,12 @@ PINNED = [
 
 def test_hashes_never_change(tmp_path):
     with opened(tmp_path / "db", EVERY_KIND) as machine:
-        assert [written(machine, command) for command in FILLING] == PINNED
+        with machine._recording(1 << 20):
+            assert [written(machine, command) for command in FILLING] == PINNED
+        assert [(machine.apply(under(3), command), machine._written())[1] for command in FILLING] == PINNED
+        machine._database.writer.discard()
+        # From version 4 of the rules, a table that every node creates in the command counts without its name.
+        assert [written(machine, command) for command in FILLING] == [*PINNED[:-1], 10684841582065184115]
 
 
 def test_every_value_and_storage_class_has_its_own_hash(machine):

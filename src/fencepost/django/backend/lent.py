@@ -1,6 +1,5 @@
 """Django's connection for one proposal or query. Its transactions are savepoints on the machine's connection."""
 
-import re
 from collections.abc import Mapping
 from typing import Any
 
@@ -14,29 +13,18 @@ from .base import Features
 
 require_parts(
     "django.db.backends.sqlite3.base",
-    *(f"DatabaseWrapper._savepoint{ending}" for ending in ("", "_commit", "_rollback")),
     *(f"DatabaseWrapper.{name}" for name in ("_start_transaction_under_autocommit", "_set_autocommit", "_rollback")),
     "SQLiteCursorWrapper.convert_query",
     otherwise="proposals would fail, or keep writes that atomic() has rolled back",
 )
 
-_INSPECTION = re.compile(r'PRAGMA (table_x?info|index_(?:list|info)|foreign_key_(?:list|check))(?:\("(.*)"\))?')
-
 
 class Cursor(_Cursor):
     def execute(self, sql: str, parameters: Any = None) -> Any:
-        self._renew()
-        if match := _INSPECTION.fullmatch(sql):
-            return super().execute(f"SELECT * FROM pragma_{match[1]}(?)", (match[2],))
         return super().execute(sql) if parameters is None else super().execute(_marked(sql, parameters), parameters)
 
     def executemany(self, sql: str, rows: Any) -> Any:
-        self._renew()
         return self._cursor.executemany(_marked(sql, next(iter(rows := list(rows)), ())), rows)
-
-    def _renew(self) -> None:
-        self.close()  # A rollback may have closed the underlying cursor, but Django goes on using this one.
-        self._rows = self._cursor = self._driver.db.cursor()
 
 
 def _marked(sql: str, parameters: Any) -> Any:
@@ -55,8 +43,7 @@ class Lent(base.DatabaseWrapper):  # type: ignore[misc]  # Django has no types.
     def __init__(self, driver: Driver, settings: Mapping[str, Any], alias: str) -> None:
         super().__init__(settings, alias)
         self.connection, self.autocommit = driver, True
-        self._savepoint, self._savepoint_commit = driver.savepoint, driver.release
-        self._savepoint_rollback, self._start_transaction_under_autocommit = driver.rollback_to, driver.commit
+        self._start_transaction_under_autocommit = driver.commit
 
     def create_cursor(self, name: str | None = None) -> Cursor:
         return Cursor(self.connection)

@@ -32,10 +32,11 @@ def run[R](db: object, function: Callable[[Any], R]) -> R:
         apps.get_model("contenttypes", "ContentType").objects.clear_cache()
     driver, outside = Driver(db), connections[aliases[0]]
     connections[outside.alias] = connection = Lent(driver, outside.settings_dict, outside.alias)
-    vars(driver).update(is_connected=True, getlimit=db.getlimit)
+    driver.is_connected = True
     try:
         result = function(connection)
         connection._rollback()  # Roll back a transaction that was left open, as closing a connection would.
+        db.transactions.close(driver.level)
     except _REJECTING as error:
         if not isinstance(db, Writer):
             raise
@@ -43,5 +44,5 @@ def run[R](db: object, function: Callable[[Any], R]) -> R:
         raise getattr(sqlite3, kind.__name__)(*error.args[:1]) from error
     finally:
         connections[outside.alias] = outside
-    driver.release()
+        db.transactions.abandon(driver.level)
     return result
