@@ -8,6 +8,8 @@ A program is a Python file with three functions, which run only in other process
   proposes a step once the one before is acknowledged. Every proposal must succeed, with a result that JSON can hold.
 - ``check(path, answers)`` asserts that the exported file holds exactly the acknowledged changes. ``answers`` has each
   writer's results in order.
+
+It may also have ``query(db)``, which each node passes to ``read`` before a planned stop, and which must not raise.
 """
 
 import asyncio
@@ -78,8 +80,10 @@ def contents(path: Path) -> dict[str, list[tuple]]:
     with closing(sqlite3.connect(f"{path.as_uri()}?mode=ro", uri=True)) as db:
         schema = "SELECT type, name, sql FROM sqlite_master WHERE tbl_name NOT GLOB '_fencepost*' ORDER BY name"
         found = {"sqlite_master": db.execute(schema).fetchall()}
+        # The storage of a virtual table may differ between nodes that have the same rows in it.
+        storage = {name for (name,) in db.execute("SELECT name FROM pragma_table_list WHERE type = 'shadow'")}
         for kind, name, _ in found["sqlite_master"]:
-            if kind == "table":
+            if kind == "table" and name not in storage:
                 found[name] = db.execute(f'SELECT _rowid_, * FROM "{name}" ORDER BY 1').fetchall()
         return found
 

@@ -25,10 +25,19 @@ async def serve(program, name, release, apply_on):
     machine = program.machine(f"{name}.db", int(release), schema=schema, apply_on=apply_on)
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
     async with Node(settings, machine) as node:
+
+        async def stop():
+            try:
+                if hasattr(program, "query"):
+                    await node.read(program.query, timeout_s=60)
+            finally:
+                await node.close()
+
         closing = []
         loop = asyncio.get_running_loop()
-        loop.add_signal_handler(signal.SIGTERM, lambda: closing.append(loop.create_task(node.close())))
+        loop.add_signal_handler(signal.SIGTERM, lambda: closing.append(loop.create_task(stop())))
         await node.stopped()
+        await asyncio.gather(*closing)
 
 
 def main(path, action, *arguments):
