@@ -268,7 +268,7 @@ class SqliteMachine[C, R](DiskStateMachine[C, R], Engine):
         finally:
             del vars(db)["run"]
             db.recorded.clear()
-            db.closed_tables, self._trial = (), trial
+            self._trial = trial
             if trial.time_ns is None:
                 self._end_trial()
 
@@ -463,7 +463,7 @@ def _commit(db: Writer, index: int, bookmark: bytes, delete_below: int) -> None:
     if delete_below:
         db.own(_DELETE_BOOKMARKS, (delete_below,))
     db.own(_ADD_BOOKMARK, (index, bookmark))
-    db.own("COMMIT")
+    db.own("COMMIT -- internal")
 
 
 def _is_about_sql(error: Exception) -> bool:

@@ -215,12 +215,14 @@ def test_any_cursor_may_read_in_a_trial(tmp_path):
     [
         sqlite3.Connection.commit,
         lambda db: sqlite3.Cursor(db).executescript("SELECT 1"),
+        lambda db: sqlite3.Cursor(db).execute("COMMIT"),
         lambda db: sqlite3.Cursor(db).execute("ROLLBACK"),
     ],
 )
 def test_a_call_that_bypasses_db_does_not_end_a_trial(end, tmp_path):
     with opened(tmp_path / "db", SCHEMA) as machine:
         for _ in range(2):
+            batch(machine)
             with pytest.raises((sqlite3.DatabaseError, ProposalRejected)):
                 record(machine, lambda db: (db.execute(ADD, (1, 1)), end(db)))
         assert column(machine) == [5]
