@@ -105,7 +105,7 @@ class Cursor(sqlite3.Cursor):
         rows, failure = list[Any](), None
         try:
             rows.extend(self)
-        except sqlite3.Error as error:
+        except Exception as error:
             if not defers:
                 raise
             failure = error

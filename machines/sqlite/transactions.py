@@ -109,11 +109,13 @@ class Transactions:
     def leave_block(self, *, keeps: bool) -> None:
         if (level := next((each for each in reversed(self.levels) if each.kind is Kind.BLOCK), None)) is None:
             return
-        if keeps:
-            self._end(level)
-        else:
-            self.undo(level)
-            self.close(level)
+        try:
+            if keeps:
+                self._end(level)
+        finally:
+            if level in self.levels:  # As in ``sqlite3``, a block is also undone if it cannot be committed.
+                self.undo(level)
+                self.close(level)
 
     def open(self, kind: Kind, name: str = "") -> Level:
         # Name it by its depth, because a library's random names would push every statement out of the cache.

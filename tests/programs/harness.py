@@ -14,6 +14,7 @@ It may also have ``query(db)``, which each node passes to ``read`` before a plan
 
 import asyncio
 import json
+import math
 import os
 import re
 import sqlite3
@@ -52,15 +53,26 @@ _ALARM = re.compile(r"^.*(?:state_differs|state_damaged|apply_failed|replicas_sp
 """A node that differs repairs itself, so that in the end only its log shows it."""
 
 
-async def run(program: Path, releases: Sequence[Sequence[Path]], folder: Path, *, apply_on: str = "leader") -> None:
-    """Each release is given as its module path. The releases after the first must have a migration among them."""
+async def run(
+    program: Path,
+    releases: Sequence[Sequence[Path]],
+    folder: Path,
+    *,
+    apply_on: str = "leader",
+    spare: float = math.inf,
+) -> None:
+    """Each release is given as its module path. The releases after the first must have a migration among them.
+
+    A writer pauses once it is ``spare`` steps past those that the next fault needs. If every node runs a slow
+    ``apply``, one that has restarted would otherwise never catch up.
+    """
     nodes = Nodes(program, releases, folder, apply_on)
     await nodes.import_file()
     try:
         for name in NODES:
             nodes.start(name, 0)
         async with Client(nodes.endpoints) as client:
-            answers = await Trial(nodes, client).run()
+            answers = await Trial(nodes, client, spare).run()
         await nodes.command("check", "health", "--strict")
         await nodes.command("machine", "export", "export.db")
         exported = contents(folder / "export.db")
@@ -154,8 +166,9 @@ class Nodes:
 
 
 class Trial:
-    def __init__(self, nodes: Nodes, client: Client) -> None:
-        self.nodes, self.client = nodes, client
+    def __init__(self, nodes: Nodes, client: Client, spare: float) -> None:
+        self.nodes, self.client, self.spare = nodes, client, spare
+        self.goals, self.has_goals = dict.fromkeys(WRITERS, 0), asyncio.Event()
         self.answers: dict[str, list[object]] = {name: [] for name in WRITERS}
         self.writers: list[asyncio.Task[None]] = []
         self.is_ending = False
@@ -165,6 +178,7 @@ class Trial:
         try:
             await self._disturb()
             self.is_ending = True
+            self.has_goals.set()
             await asyncio.wait_for(asyncio.gather(*self.writers), PATIENCE_S)
         finally:
             for writer in self.writers:
@@ -185,7 +199,10 @@ class Trial:
     async def _write(self, writer: str) -> None:
         answers = self.answers[writer]
         while not self.is_ending:
-            answers.append((await self._propose(writer, len(answers))).result)
+            if len(answers) < self.goals[writer] + self.spare:
+                answers.append((await self._propose(writer, len(answers))).result)
+            else:
+                await self.has_goals.wait()
 
     async def _repeat(self, writer: str) -> None:
         answers = list(enumerate(self.answers[writer]))
@@ -226,7 +243,9 @@ class Trial:
         await self._progress()
 
     async def _progress(self) -> None:
-        goals = {name: len(answers) + STEPS_BETWEEN_FAULTS for name, answers in self.answers.items()}
+        goals = self.goals = {name: len(answers) + STEPS_BETWEEN_FAULTS for name, answers in self.answers.items()}
+        self.has_goals.set()
+        self.has_goals.clear()
 
         async def reached() -> bool:
             return all(len(self.answers[name]) >= goal for name, goal in goals.items())

@@ -54,13 +54,13 @@ def borrow(db, context, proposal: tuple[str, int]) -> int:
                 Loan.create(member=member, title="undone with its block", due=due)
                 Member.create(name="old")
             with database.atomic() as inner:
-                Loan.delete().execute()
+                Loan.delete().where(Loan.id >= loan.id - 1).execute()
                 inner.rollback()
                 loan.title = f"volume {step}"
                 loan.save()
         for each in Member.select().where(Member.name << [name, "old"]).iterator():
             with suppress(KeyError), database.atomic():
-                each.delete_instance(recursive=True)
+                Member.update(visits=-1).where(Member.id == each.id).execute()
                 raise KeyError
         guest = Member.create(name="guest")
         Loan.insert_many([{"member": guest, "title": title, "due": due} for title in "ab"]).execute()

@@ -16,4 +16,5 @@ PROGRAMS = {"peewee==4.5.6": "lending.py", "sqlmodel==0.0.70": "crews.py", "sqli
 @pytest.mark.parametrize("library", PROGRAMS)
 async def test_library(tmp_path, library, apply_on):
     path = [installed(library)]
-    await harness.run(Path(__file__).with_name(PROGRAMS[library]), [path, path], tmp_path, apply_on=apply_on)
+    program = Path(__file__).with_name(PROGRAMS[library])
+    await harness.run(program, [path, path], tmp_path, apply_on=apply_on, spare=3)

@@ -7,6 +7,7 @@ from contextlib import closing, suppress
 import pytest
 
 from fencepost import ProposalRejected
+from fencepost.machines.sqlite.connection import SEEN
 
 from .support import CONTEXT, batch, column, numbers, opened, script, smuggle, steps_of, under
 
@@ -148,7 +149,7 @@ def test_schema_without_deferred_keys_runs_no_further_statement(tmp_path):
         machine.apply(CONTEXT, "INSERT INTO p VALUES (1)")
         machine._database.writer.set_trace_callback((seen := []).append)
         machine.apply(CONTEXT, "INSERT INTO c VALUES (1)")
-        assert set(seen) == {"SAVEPOINT command", "INSERT INTO c VALUES (1)", "RELEASE command"}
+        assert set(seen) == {"SAVEPOINT command", f"{SEEN}INSERT INTO c VALUES (1)", "RELEASE command"}
 
 
 # -- beside plain SQLite ----------------------------------------------------------------------------

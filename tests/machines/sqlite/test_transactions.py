@@ -143,6 +143,17 @@ def test_a_wrong_statement_fails_as_in_sqlite(machine, sql):
         machine.apply(CONTEXT, lambda db: (db.execute("SAVEPOINT mine"), db.execute(sql)))
 
 
+def test_a_block_that_cannot_be_committed_is_undone(machine):
+    def command(db):
+        with pytest.raises(sqlite3.NotSupportedError, match="RETURNING"), db:
+            unread = db.execute("INSERT INTO t (k) VALUES (1), (2) RETURNING k")
+        unread.close()
+        db.execute(add(3))
+
+    on_leader(machine, command)
+    assert column(machine) == [3]
+
+
 def test_a_rollback_spares_the_commands_of_an_earlier_migration_in_the_entry(machine):
     context = ApplyContext(1, 1, 1)
     enqueue_cancel(context, "earlier")
