@@ -123,8 +123,11 @@ class Recording:
 
     def _count(self, sql: str, values: msgspec.Raw) -> str:
         """Add the least that the statement takes in the script, and return the one copy of its text."""
-        self._bytes += len(values) + _FRAME_BYTES + (0 if sql in self._texts else len(sql))
-        return self._texts.setdefault(sql, sql)
+        if (text := self._texts.get(sql)) is None:
+            text = self._texts[sql] = sql
+            self._bytes += len(sql)
+        self._bytes += len(values) + _FRAME_BYTES
+        return text
 
 
 def _can_be_stored(sql: str, values: Any) -> bool:

@@ -29,6 +29,7 @@ CONTROLS, ASKS = "controls a transaction", "asks for a pragma"
 FINDS_VIRTUAL = "finds virtual tables"
 """This replaces the verb of a query for which ``finds_virtual_tables`` is true."""
 _IS_VIRTUAL = re.compile(r" (?:WHERE|AND|OR) (?:\w+ \. )?ROOTPAGE (?:= =|=|>|! =|< >) 0(?= (?:AND |OR |ORDER |\) |$))")
+_MAY_ONLY_READ = frozenset({"SELECT", "VALUES", "WITH", "EXPLAIN", "PRAGMA", CONTROLS, ASKS, FINDS_VIRTUAL})
 _HANDLED = {**dict.fromkeys(("BEGIN", "COMMIT", "END", "ROLLBACK", "SAVEPOINT", "RELEASE"), CONTROLS), "PRAGMA": ASKS}
 _REFUSED_VERBS = {
     **dict.fromkeys(_HANDLED, OWN_TRANSACTIONS),
@@ -103,11 +104,11 @@ def only_reads(statement: str, verb: str | None = None) -> bool:
     """Whether a trial need not record the statement. ``verb`` is what ``checked_verb`` has said, if it was asked."""
     if verb is None:
         verb = next(iter(_tokens(statement)), "")
+    if verb not in _MAY_ONLY_READ:
+        return False
     if verb == "WITH":
         return not _MAY_WRITE.search(statement) or {"INTO", "UPDATE", "DELETE"}.isdisjoint(_tokens(statement))
-    if verb == "PRAGMA":
-        return pragma_of(statement) in INSPECTING_PRAGMAS
-    return verb in ("SELECT", "VALUES", "EXPLAIN", CONTROLS, ASKS, FINDS_VIRTUAL)
+    return verb != "PRAGMA" or pragma_of(statement) in INSPECTING_PRAGMAS
 
 
 def finds_virtual_tables(query: str) -> bool:

@@ -224,10 +224,11 @@ class Writer(Connection):
             self._begin_anew()
         if self._is_changed:  # A failure has kept the last loan from doing this.
             self._configure()
-        is_recording, self._tries_keys = self.is_recording, tries_keys
+        is_recording, self._tries_keys = "run" in self.__dict__, tries_keys
         self.is_strict = rules < 4 and not is_recording
         self.written.unnamed = () if rules >= 4 and not is_recording else None
-        self._enqueued_before, self._recorded_before = len(context.__dict__.get("enqueued") or ()), len(self.recorded)
+        earlier = context.__dict__.get("enqueued")
+        self._enqueued_before, self._recorded_before = len(earlier) if earlier else 0, len(self.recorded)
         self._lacks_rowid = self._control("SAVEPOINT command").lastrowid == NO_ROWID and rules >= 2
         functions.time_ns, functions.used_time = context.time_ns, False
         self._context, self._changed_schema, self.is_lent = context, False, True

@@ -179,7 +179,7 @@ def protected():
         (protected, "^Cannot delete some instances of model 'Order'"),
         (lambda: Group.objects.update(name=Random()), r"^RAND\(\) in a statement that writes"),
         (lambda: transaction.on_commit(pytest.fail), "^transaction.on_commit is not allowed.*enqueue"),
-        (lambda: connections["default"].cursor().execute("COMMIT"), "^COMMIT is not allowed"),
+        (lambda: connections["default"].cursor().execute("VACUUM"), "^VACUUM is not allowed"),
     ],
 )
 def test_rejection_undoes_the_whole_proposal_even_after_a_commit(pair, last, why):
