@@ -44,7 +44,7 @@ def with_session(function: Callable[..., Any]) -> Callable[..., Any]:
     For sessions of your own, write ``@with_session(Session)``, with a subclass such as SQLModel's or with a
     ``sessionmaker``. Its options and listeners apply, and its engine is not used.
 
-    Unless the machine has ``apply_on="leader"``, the first use of a column default that Python computes logs a warning.
+    With ``apply_on="all"``, the first use of a column default that Python computes logs a warning.
     """
     _require_sqlalchemy()
     from . import sessions
