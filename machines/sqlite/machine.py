@@ -61,7 +61,7 @@ class SqliteMachine[C, R](DiskStateMachine[C, R], Engine):
 
     A proposal is rolled back alone, and ``propose`` raises :class:`ProposalRejected`, if ``apply`` raises that error,
     violates a constraint, gives SQLite a value that it cannot take, or uses what cannot be replicated, such as
-    ``COMMIT`` or ``random()``. ``'now'`` and ``CURRENT_TIMESTAMP`` are the entry's time. Any other exception
+    ``ATTACH`` or ``random()``. ``'now'`` and ``CURRENT_TIMESTAMP`` are the entry's time. Any other exception
     abandons the proposal: it is rolled back too, and ``propose`` raises :class:`ProposalAbandoned`.
 
     With ``compare``, the nodes compare the rows that each proposal writes, and all rows in the background.
