@@ -77,7 +77,7 @@ def run_trial(applier: ProposalApplier[Any, Any], machine: Engine, trial: Trial)
             if len(data) > trial.entry_bytes_max:
                 # This proposal is refused, but its rows stay until the trial is rolled back. So the trial ends here,
                 # before another proposal can see them.
-                data, goes_on = encode_recorded(_too_large(head, len(data), trial)), False
+                data, goes_on, keeps = encode_recorded(_too_large(head, len(data), trial)), False, False
             entries.append(data)
             size += len(data)
             if not goes_on or size > BATCH_RESULT_BYTES or not trial.has_time():

@@ -3,10 +3,7 @@
 The open transaction always equals the replay of the kept scripts, in their order, on the committed state.
 """
 
-from typing import Any
-
 from ..engine import Recorder
-from .connection import Cursor, Run
 from .recording import Recording
 from .writer import Writer
 from .written import MODULUS
@@ -22,31 +19,21 @@ class KeptTrial(Recording, Recorder):
         self._schema_version = db.own(_SCHEMA_VERSION).fetchall()
         self._scripts: list[tuple[bytes, int]] = []
         """The script of each proposal that has had an effect, and the hash of its rows."""
-        self._row_sum, self._is_plain, self._all_are_plain = 0, True, True
-        self._matched = 0
+        self._has_failure, self._matched = False, 0
         self.time_ns: int | None = None
         """The time that the scripts have seen; None unless the trial is kept."""
         db.has_called_out = False
 
-    def run(self, method: Run, cursor: Cursor, sql: str, parameters: Any) -> Cursor:
-        db = self._db
-        # The hash moves between two statements only by a write that is not recorded, or by a rollback.
-        was_plain, self._is_plain = self._is_plain and db.row_sum == self._row_sum, False
-        super().run(method, cursor, sql, parameters)
-        self._row_sum, self._is_plain = db.row_sum, was_plain
-        return cursor
-
     def __call__(self, *, has_effect: bool = True) -> bytes:
-        script, row_sum = self.take(), self._db.row_sum
+        self._has_failure |= has_effect and any(fails for _, _, fails in self._statements)
+        script = self.take()
         if has_effect:
-            self._scripts.append((script, row_sum % MODULUS))
-            self._all_are_plain &= self._is_plain and row_sum == self._row_sum
-        self._row_sum, self._is_plain = 0, True
+            self._scripts.append((script, self._db.row_sum % MODULUS))
         return script
 
     def keep(self, time_ns: int) -> None:
         db = self._db
-        is_plain = self._all_are_plain and not (db.has_called_out or db.has_extension)
+        is_plain = not (self._has_failure or db.has_called_out or db.has_extension)
         if is_plain and self._scripts and db.own(_SCHEMA_VERSION).fetchall() == self._schema_version:
             self.time_ns = time_ns
 
