@@ -225,8 +225,6 @@ class Status(QueryReply, kw_only=True):
     """Why the node applies no entries; empty if it does."""
     stuck_queries: list[str] = field(default_factory=list)
     """The function and line of each query that does not end although its caller has gone."""
-    short_retention: str = ""
-    """Says so if the ids of proposals are forgotten before the node's recent proposals time out."""
     retention_wanted: RetentionWanted
     timing: Timing
     role: str

@@ -10,11 +10,13 @@ from ..api.members import Membership
 from ..api.method import to_wire
 from ..api.proposals.envelope import SNAPSHOT_MAGIC, decode_envelope, proposal_in
 from ..base.errors import NotFound, SnapshotFailed, UnknownEntry
+from ..machines.applying.dropped_ids import FIRST_VOLUME
 from ..machines.applying.snapshot_head import decode_head
 from ..machines.shared_log import state_machines
 from ..outbox.state.command_state import CommandState
 from ..outbox.state.machine import OutboxMachine
 from ..raft.core.configuration import Configuration, decode_configuration
+from ..raft.core.contents import Contents, Volume
 from ..raft.core.entry import Entry, EntryKind, Snapshot
 from ..raft.node.apply.machines import Applier
 from ..raft.node.apply.plain_log import PlainLog
@@ -50,11 +52,14 @@ class ApplicationState:
     cannot be applied to it.
     """
 
+    takes_volumes = True
+
     def __init__(self, *, keeps_state: bool = False) -> None:
         """Without ``keeps_state``, the application's state is only measured, because it may not fit in memory."""
         self._keeps_state = keeps_state
         self._plain = PlainLog()
         self._chunks: list[bytes] = []
+        self._volumes: list[Volume] = []
         self.summary: dict[str, int] | None = None
         """A summary of the embedding application's stored state, or None if the node embeds no application."""
 
@@ -68,17 +73,18 @@ class ApplicationState:
         return self._plain.apply(entry)
 
     def snapshot(self) -> Iterable[bytes]:
-        return self._chunks or self._plain.snapshot()
+        return Contents(self._volumes, self._chunks) if self._chunks else self._plain.snapshot()
 
-    def prepare(self, chunks: Iterable[bytes]) -> tuple[list[bytes], int]:
-        reading = iter(chunks)
+    def prepare(self, chunks: Iterable[bytes]) -> tuple[list[bytes], list[Volume], int]:
+        contents = Contents.of(chunks)
+        reading, volumes = iter(contents.body), [each for each in contents.volumes if each.name.number >= FIRST_VOLUME]
         kept = [next(reading, b"")]
         if self._keeps_state or not kept[0].startswith(SNAPSHOT_MAGIC):
             kept += reading
-        return kept, sum(map(len, kept)) + sum(map(len, reading))
+        return kept, volumes, sum(map(len, kept)) + sum(map(len, reading))
 
-    def adopt(self, prepared: tuple[list[bytes], int]) -> None:
-        chunks, size = prepared
+    def adopt(self, prepared: tuple[list[bytes], list[Volume], int]) -> None:
+        chunks, self._volumes, size = prepared
         if chunks[0].startswith(SNAPSHOT_MAGIC):
             self._chunks, self.summary = chunks, {"size_bytes": size}
         else:

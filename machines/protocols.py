@@ -12,6 +12,7 @@ from ..base.errors import StorageError
 from ..base.signatures import signature_of
 from ..outbox.state.codec import Enqueued
 from ..outbox.state.enqueued import default_id
+from .applying.command_ids import Naming
 
 
 class ApplyContext(msgspec.Struct, frozen=True, dict=True):
@@ -39,8 +40,23 @@ class ApplyContext(msgspec.Struct, frozen=True, dict=True):
 
     def _default_id(self, number: int) -> str:
         """The id of a command that was given none. An ending sets ``origin``, so its repeats give the same ids."""
+        if (proposal := self.__dict__.get("proposal")) and (naming := self._naming()):
+            return naming.derived(proposal.operation_id, proposal.command, number)
         origin = self.__dict__.get("origin")
         return f"{origin}-{number}" if origin else default_id(self.index, self.time_ns, number)
+
+    def _naming(self) -> Naming | None:
+        """The ids of the earlier commands, including this context's. None before version 4 of the rules."""
+        own = self.__dict__
+        if own.get("rules", 4) < 4:
+            return None
+        if "naming" not in own:
+            own["naming"], own["noted"] = Naming(own["earlier"].get) if "earlier" in own else Naming(), 0
+        naming: Naming = own["naming"]
+        enqueued = self._enqueued() or []
+        naming.note(enqueued[own["noted"] :])
+        own["noted"] = len(enqueued)
+        return naming
 
     def _continuing(self, earlier: Sequence[Enqueued]) -> ApplyContext:
         """Continue after the commands of this entry's earlier migrations, so that all are numbered together."""

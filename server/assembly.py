@@ -42,7 +42,6 @@ from ..machines.applying.endings import Deliveries, MachineResource
 from ..machines.hosts.interface import Site
 from ..machines.hosts.missing import ProposalGuard
 from ..machines.hosts.staging import Staging
-from ..machines.id_window import IdWindow
 from ..machines.proposal_calls import ProposalCalls
 from ..machines.proposals import ProposalService
 from ..machines.replays.watch import ReplayWatch
@@ -382,7 +381,6 @@ class WiredNode:
             "incarnation": self.identity.incarnation,
             "version": VERSION,
         }
-        self.id_window = IdWindow(loop, self.staging)
         queries = self._queries = NodeQueries(
             loop=loop,
             machine=self.machine,
@@ -400,7 +398,6 @@ class WiredNode:
             machine_version=lambda: self.verdicts.gate.status() if self.verdicts else None,
             stalled=lambda: self.staging.stalled_with_error() if self.staging else loop.applier.stalled,
             stuck_queries=lambda: self.staging.host.stuck_queries if self.staging else [],
-            short_retention=self.id_window.shortfall,
             links=self._links,
             resources=effects.status,
             readiness=lambda: self.readiness(effects.activations()),

@@ -14,3 +14,11 @@ def without_floor():
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(levels, "FLOOR_LEVEL", FIRST_LEVEL)
         yield
+
+
+@contextmanager
+def at_level(level):
+    """Meanwhile a new cluster stays at this level, as one does that an earlier release has founded."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(levels, "SUPPORTED_LEVEL", level)
+        yield

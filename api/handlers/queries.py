@@ -72,7 +72,6 @@ class NodeQueries:
     machine_version: Callable[[], api.MachineVersion | None]
     stalled: Callable[[], str]
     stuck_queries: Callable[[], list[str]]
-    short_retention: Callable[[], str]
     links: Callable[[], dict[str, api.Peer]]
     resources: Callable[[], dict[str, ResourceStatus]]
     readiness: Callable[[], dict[str, api.Check]]
@@ -125,7 +124,6 @@ class NodeQueries:
             machine=self.machine_version(),
             stalled=self.stalled(),
             stuck_queries=self.stuck_queries(),
-            short_retention=self.short_retention(),
             role=raft.role.value,
             term=raft.current_term,
             leader=raft.leader,
@@ -178,7 +176,6 @@ class NodeQueries:
             disk=self.disk(),
             snapshot_error="" if self.loop.snapshots is None else self.loop.snapshots.error,
             stuck_queries=self.stuck_queries(),
-            short_retention=self.short_retention(),
             state_digest=self._state_digest(),
             configuration=self.configuration(),
             tls=self.tls(),

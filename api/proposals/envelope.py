@@ -39,18 +39,18 @@ SNAPSHOT_MAGIC = b"fpm"
 
 
 class ProposalRetention(NamedTuple):
-    """How long proposal ids are remembered. The oldest expire when their number or age is exceeded.
+    """How long proposal ids are remembered, and how many of them keep their results.
 
     The limits are stored with each proposal, so all nodes expire the same ids. The retention of outbox commands
     is in :class:`NodeSettings`.
     """
 
     ids: int = 100_000
-    """Maximum number of ids."""
+    """Maximum number of ids that keep their results. Below feature level 9, older ids are forgotten."""
     result_bytes: int = 64 << 20
     """Maximum total size of the results that are stored with the ids. Beyond it, the oldest ids lose their results."""
     seconds: int = 86_400
-    """Maximum age, in cluster time."""
+    """How long an id is remembered, in cluster time."""
 
 
 def checked_retention(given: ProposalRetention) -> ProposalRetention:
@@ -142,7 +142,7 @@ class ApplyResult(msgspec.Struct, array_like=True, forbid_unknown_fields=True, f
 
     status: int
     index: int
-    """Log index of the first proposal with this id."""
+    """Log index of the first proposal with this id; 0 if that is no longer kept."""
     term: int
     replayed: bool
     result: bytes

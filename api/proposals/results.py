@@ -26,7 +26,8 @@ _REFUSALS: dict[int, type[FencepostError]] = {
 def error_for(applied: ApplyResult) -> FencepostError:
     """The error for any status but ``APPLIED``."""
     if applied.status == Status.RESULT_LOST:
-        return ResultLost(f"applied at index {applied.index}, but {applied.reason}")
+        when = f"at index {applied.index}" if applied.index else "before"
+        return ResultLost(f"applied {when}, but {applied.reason}")
     if applied.status == Status.ABANDONED and applied.reason.startswith(NOT_REPLAYED):
         return ProposalAbandoned(
             f"nothing was changed, because {applied.reason}",

@@ -39,6 +39,8 @@ class Replay:
         self.applier = Applier(state_machines(self.machine, self.registers))
         if isinstance(registers, Application | DiskModel):
             registers.to_outbox = self.machine.take
+        if isinstance(registers, DiskModel):
+            registers.cluster = self.applier.cluster
 
     @property
     def commands(self) -> list[tuple[int, str]]:

@@ -251,6 +251,8 @@ class SimApplier(Applier):
 
     def __init__(self, world: World, node: SimNode, machines: Mapping[int, Machine]) -> None:
         super().__init__(machines, point_entries=POINT_ENTRIES)
+        if node.driver:
+            node.driver.model.cluster = self.cluster
         self._world = world
         self._node = node
 

@@ -42,7 +42,8 @@ from ...raft.node.apply.verdicts import Abandoned, Scan
 from ...raft.node.waiters.proposals import Void
 from ...storage.shortage import shortage_behind
 from ..protocols import AnyMachine, ApplyContext, Digesting, takes_context
-from .dedupe import DELIVERED, Ids, Remembered
+from .command_ids import Naming
+from .dedupe import DELIVERED, Ids, Remembered, may_return
 from .error_text import name_entry, named, rejection_text, short_text
 from .feeding import Feeds
 from .program import RULES_VERSION, Policy, Program
@@ -66,6 +67,12 @@ A search encodes the proposal again. It can then find only a field that the prop
 _IF_DROPPED = "none if the fields held their defaults; otherwise this node's state is wrong, so replace the node"
 _UPGRADE = "upgrade the program on this node"
 _SKIPPED = "listed in skip_entries"
+_NO_LONGER_KEPT = {
+    Status.RESULT_LOST: "its result is no longer kept",
+    Status.REJECTED: "it was rejected before, and the reason is no longer kept",
+    Status.ABANDONED: "an error that is no longer kept",
+    Status.INVALID: "it was skipped before, and the reason is no longer kept",
+}
 USUAL = Policy()
 _DIGEST = struct.Struct(">BQQQQ")
 
@@ -142,6 +149,10 @@ class ProposalApplier[C, R]:
         """Whether the last entry that got that far had an id."""
         self._recorded: Recorded | None = None
         """What the leader has recorded in the entry that is being applied."""
+        self._proposal: tuple[str, int] = ("", 0)
+        """The id and the time of the last proposal that got as far as the machine."""
+        self._tried: tuple[set[str], Naming] | None = None
+        """During a trial, the ids of its proposals, and those of the commands that they have enqueued."""
         self.feeds = Feeds()
         self._user_digest: Callable[[], bytes] | None = None
         if isinstance(machine, Digesting):
@@ -204,7 +215,7 @@ class ProposalApplier[C, R]:
 
         With ``recalled``, the machine has had this entry before with that outcome, and is not called again.
         """
-        self.enqueued, self.executed = (), None
+        self.enqueued, self.executed, self._tried = (), None, None
         if not self._tracked_from:
             self._tracked_from = entry.index
         data = entry.data
@@ -231,6 +242,9 @@ class ProposalApplier[C, R]:
         if known is not None:
             self._unapplied.append(entry.index)
             return encode_result(_result_of_repeat(known, digest))
+        if self.ids.dropped.live and (found := self.ids.dropped.status_of(operation_id, digest)) is not None:
+            self._unapplied.append(entry.index)
+            return encode_result(_result_without_record(operation_id, found))
         if self.ids.forgotten_ns and self._has_expired(envelope):
             self._unapplied.append(entry.index)
             reason = f"operation id {operation_id!r} has expired: it may have been applied before"
@@ -240,7 +254,7 @@ class ProposalApplier[C, R]:
         # A proposal that worked on the leader and failed only in its replay is not remembered. The fault may be that
         # leader's, so a retry may work under the next one.
         if recorded is None or status != Status.ABANDONED or recorded.status == status:
-            self.ids.remember(record, envelope.retention, keeps_ids=self.orders.rules > 0)
+            self.ids.remember(record, envelope.retention, self.orders.rules)
         return encode_result(ApplyResult(status, entry.index, entry.term, False, result, reason_or_ids))
 
     def _has_expired(self, envelope: Envelope) -> bool:
@@ -255,7 +269,7 @@ class ProposalApplier[C, R]:
             return self.ids.endings.get(name) not in (DELIVERED, envelope.position)
         if not name or envelope.retention is None:
             return True
-        return self.ids.find(name) is None and not (self.ids.forgotten_ns and self._has_expired(envelope))
+        return not self.ids.knows(name) and not (self.ids.forgotten_ns and self._has_expired(envelope))
 
     def _is_void(self, entry: Entry, envelope: Envelope) -> bool:
         """A recorded entry counts only in its own term, and only on the state that its trial has seen.
@@ -272,13 +286,17 @@ class ProposalApplier[C, R]:
     def try_out(self, entry: Entry, seen: set[str]) -> Executed | None:
         """Run the program for a trial. Returns None for an id that is known, or among those ``seen`` in the trial."""
         self.enqueued, self._recorded = (), None
+        if self._tried is None or self._tried[0] is not seen:
+            self._tried = seen, Naming(self.ids.commands.get)
         envelope = decode_envelope(entry.data)
         if envelope is None or envelope.operation_id in seen or not self._is_new(envelope):
             return None
         if envelope.operation_id:
             seen.add(envelope.operation_id)
         if (version := decode_version(entry.data)) is None:
-            return self._execute(entry, envelope)
+            executed = self._execute(entry, envelope)
+            self._tried[1].note(self.enqueued)
+            return executed
         if version != self.version + 1:
             return None
         self._migrate(entry, version, is_first=True)
@@ -361,7 +379,8 @@ class ProposalApplier[C, R]:
             elif recalled is None:
                 self._migrate(entry, self.version + 1, is_first=self.version + 1 == first)
             self.version += 1
-        self.executed = WITHOUT_RESULT
+        self.executed, self._proposal = WITHOUT_RESULT, ("", 0)
+        self._note_enqueued()
 
     def _migrate(self, entry: Entry, version: int, *, is_first: bool) -> None:
         try:
@@ -381,6 +400,8 @@ class ProposalApplier[C, R]:
             reason, is_clean = f"{what} ({type(error).__name__}); {remedy}", self.program.undoes and is_first
             is_clean &= not isinstance(error, BatchLost)
             raise CannotApply(reason, entry.index, named(error), version=version, is_clean=is_clean) from error
+        finally:
+            self._check_ids()
 
     def _context(self, entry: Entry, version: int) -> ApplyContext:
         context = ApplyContext(entry.index, entry.term, entry.time_ns, version)
@@ -390,7 +411,23 @@ class ProposalApplier[C, R]:
         # ids of their commands apart.
         if self.orders.on_leader:
             context.__dict__["origin"] = f"proposal-{entry.index}-{entry.time_ns:x}"
+        if self.orders.rules >= 4:
+            context.__dict__["earlier"] = self._tried[1] if self._tried else self.ids.commands
         return context
+
+    def _check_ids(self) -> None:
+        """Raise the error of a look-up that has failed in ``enqueue``. The program may have caught it."""
+        if (failure := self.ids.commands.failure) is not None:
+            raise failure
+
+    def recall(self, enqueued: Sequence[Enqueued]) -> None:
+        """After :meth:`apply` with a recalled outcome, take what the entry had enqueued."""
+        self.enqueued = enqueued
+        self._note_enqueued()
+
+    def _note_enqueued(self) -> None:
+        if self.enqueued and self.orders.rules >= 4:
+            self.ids.commands.note(self.enqueued, may_return=may_return(*self._proposal))
 
     def _take(self, enqueued: Sequence[Enqueued]) -> None:
         self.enqueued = () if self.orders.is_silent(enqueued[0].index) else enqueued
@@ -406,6 +443,9 @@ class ProposalApplier[C, R]:
         self.had_id = envelope.operation_id != ""
         if executed[0] == APPLIED or has_effect(executed):
             self.applied += 1
+            if recalled or self.enqueued:
+                self._proposal = envelope.operation_id, entry.time_ns
+                self._note_enqueued()
             return executed
         self._unapplied.append(entry.index)
         self.rejected += executed[0] == REJECTED and not recalled
@@ -426,6 +466,8 @@ class ProposalApplier[C, R]:
                 context = self._context(entry, self.version)
                 if type(envelope) is Delivery:
                     context.__dict__["origin"] = envelope.origin
+                elif envelope.operation_id:
+                    context.__dict__["proposal"] = envelope
                 result = self._machine.apply(context, command)
                 if enqueued := context._close():
                     self._take(enqueued)
@@ -443,6 +485,8 @@ class ProposalApplier[C, R]:
             reason = f"entry {entry.index} cannot be applied ({type(error).__name__}); {_UPGRADE}, or correct it"
             is_clean &= not isinstance(error, BatchLost)
             raise CannotApply(reason, entry.index, named(error), is_clean=is_clean) from error
+        finally:
+            self._check_ids()
         names = ""
         if self.enqueued:
             self.feeds.learn(envelope.effect if type(envelope) is Delivery else type(command), self.enqueued)
@@ -553,6 +597,13 @@ def own_bytes(given: bytes) -> bytes:
 
 def has_effect(executed: Executed) -> bool:
     return executed[0] in (APPLIED, Status.RESULT_LOST)
+
+
+def _result_without_record(operation_id: str, status: Status) -> ApplyResult:
+    """The answer for an id that has lost its record, and with it the index of its entry."""
+    if status is Status.REUSED:
+        return ApplyResult(status, 0, 0, False, b"", f"operation id {operation_id!r} belongs to another proposal")
+    return ApplyResult(status, 0, 0, True, b"", f"{_NO_LONGER_KEPT[status]}, because of ProposalRetention.ids")
 
 
 def _result_of_repeat(known: Remembered, digest: bytes) -> ApplyResult:

@@ -9,6 +9,9 @@ from msgspec.structs import replace
 
 from ...api.proposals.envelope import ProposalRetention, Status
 from ...base.units import SECOND
+from ...raft.core.contents import Volume
+from .command_ids import CommandIds
+from .dropped_ids import DroppedIds
 
 _MS = 1_000_000
 _UUID_LENGTH = 36
@@ -41,7 +44,10 @@ class Remembered(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Ids:
-    """Ids in the order they were applied. The oldest expire first."""
+    """Ids in the order they were applied. The oldest expire first.
+
+    The newest have a record. From version 4 of the rules, the others stay in ``dropped`` until their time is over.
+    """
 
     def __init__(self, records: Iterable[Remembered] = (), forgotten_ns: int = 0, forgotten_index: int = 0) -> None:
         """``forgotten_ns`` is the latest time at which an expired id was applied or created; 0 if none has expired."""
@@ -56,16 +62,17 @@ class Ids:
 
         Older snapshots cannot hold it, so before that level the nodes would not agree on it.
         """
-        self.unguarded_ns = 0
-        """When the newest id was applied that has expired and would count as new; 0 if there is none.
-
-        This is only for reports. It is not replicated, and starts at 0 again after a snapshot is restored.
-        """
+        self.dropped = DroppedIds()
+        self.commands = CommandIds()
         self.endings: dict[str, int] = {}
         """For each follow-up, ``DELIVERED`` or the lane position at which it was skipped. These do not expire."""
 
     def __len__(self) -> int:
-        return len(self._order)
+        return len(self._order) + self.dropped.live
+
+    @property
+    def volumes(self) -> list[Volume]:
+        return [*self.dropped.volumes, *self.commands.volumes]
 
     @property
     def last_index(self) -> int:
@@ -73,11 +80,16 @@ class Ids:
 
     @property
     def size_bytes(self) -> int:
-        """Roughly the size of the records in a snapshot."""
-        return self._result_bytes + _RECORD_BYTES * len(self._order)
+        """Roughly the size of what each snapshot has to write again."""
+        hashes = self.dropped.recent_bytes + self.commands.recent_bytes
+        return self._result_bytes + _RECORD_BYTES * len(self._order) + hashes
 
     def find(self, operation_id: str) -> Remembered | None:
         return self._by_id.get(operation_id)
+
+    def knows(self, operation_id: str) -> bool:
+        """Whether the id is remembered, with or without its record. May read the disk."""
+        return operation_id in self._by_id or self.dropped.get(operation_id) is not None
 
     def was_applied(self, operation_id: str, index: int) -> bool | None:
         """Whether the past entry at ``index``, which has this id, was applied. None if that is no longer known."""
@@ -99,30 +111,35 @@ class Ids:
         """Whether the id of an entry with a higher index than this may have expired."""
         return self.forgotten_ns > 0 and (self.forgotten_index or self._order[0].index - 1) > index
 
-    def remember(self, record: Remembered, retention: ProposalRetention, *, keeps_ids: bool = False) -> None:
+    def remember(self, record: Remembered, retention: ProposalRetention, rules: int = 0) -> None:
         """Add a record, and drop older ones that exceed ``retention``.
 
-        With ``keeps_ids``, the limit of bytes drops only results. Their size can differ between two releases, and the
-        nodes must still agree on which proposal is a repeat. It is set from feature level 7.
+        From version 1 of the rules, the limit of bytes drops only results. Their size can differ between two releases,
+        and the nodes must still agree on which proposal is a repeat. From version 4, only its age ends an id.
         """
         self._by_id[record.operation_id] = record
         self._order.append(record)
         self._result_bytes += _size_of(record)
-        oldest_ns = record.time_ns - retention.seconds * SECOND
+        oldest_ns, dropped = record.time_ns - retention.seconds * SECOND, self.dropped
+        while dropped.spans and dropped.spans[0].end_s * SECOND <= oldest_ns:
+            span = dropped.expire_oldest()
+            self.forgotten_ns = max(self.forgotten_ns, span.newest_ns)
+            self.forgotten_index = max(self.forgotten_index, span.last_index)
         while len(self._order) > 1 and (
             len(self._order) > retention.ids
-            or (self._result_bytes > retention.result_bytes and not keeps_ids)
+            or (self._result_bytes > retention.result_bytes and not rules)
             or self._order[0].time_ns < oldest_ns
         ):
-            forgotten = self._order.popleft()
+            old = self._order.popleft()
             self._emptied -= self._emptied > 0
-            del self._by_id[forgotten.operation_id]
-            self._result_bytes -= _size_of(forgotten)
-            created_ns, latest_ns = _created_ns(forgotten.operation_id), forgotten.time_ns + AHEAD_NS
-            self.forgotten_ns = max(self.forgotten_ns, forgotten.time_ns, min(created_ns or 0, latest_ns))
-            self.forgotten_index = forgotten.index if keeps_ids else 0
-            if created_ns is None or created_ns > latest_ns:
-                self.unguarded_ns = forgotten.time_ns
+            del self._by_id[name := old.operation_id]
+            self._result_bytes -= _size_of(old)
+            newest_ns = max(old.time_ns, min(_created_ns(name) or 0, old.time_ns + AHEAD_NS))
+            if rules >= 4 and old.time_ns >= oldest_ns:
+                dropped.keep(name, old.digest, old.status, old.index, old.time_ns, newest_ns, retention.seconds)
+            else:
+                self.forgotten_ns = max(self.forgotten_ns, newest_ns)
+                self.forgotten_index = old.index if rules else 0
         if self._result_bytes > retention.result_bytes:
             self._drop_results(retention.result_bytes)
 
@@ -136,6 +153,12 @@ class Ids:
 
     def records(self) -> list[Remembered]:
         return list(self._order)
+
+
+def may_return(operation_id: str, time_ns: int) -> bool:
+    """Whether an id that is applied at this time counts as new once it has expired. A UUIDv7 is refused instead."""
+    created_ns = _created_ns(operation_id)
+    return created_ns is None or created_ns > time_ns + AHEAD_NS
 
 
 def _size_of(record: Remembered) -> int:

@@ -41,9 +41,14 @@ def add_command(
     """Returns the command's id. ``encode`` turns the payload into valid JSON, or raises."""
     enqueued, index, now_ns = _enqueued_in(context), context.index, context.time_ns
     origin, data = (index, len(enqueued), context.term, now_ns), OMITTED_RESULT
+    # These look-ups may read the disk. They come first, so that its failure is not taken for an invalid command.
+    if given_id is None or not (chosen := _if_valid("operation_id", given_id)):
+        chosen = context._default_id(len(enqueued))
+    elif naming := context._naming():
+        given_id = chosen = naming.to_enqueue(chosen)
     try:
         data = encode(payload)
-        name = context._default_id(len(enqueued)) if given_id is None else id_text(given_id)
+        name = chosen if given_id is None else id_text(given_id)
         names = name, _text("resource", resource), _text("effect", effect), "" if lane is None else _text("lane", lane)
         fields: Any = (*names, data, moment_ns(not_before, now_ns), moment_ns(deadline, now_ns))
         check_sizes(fields)
@@ -59,7 +64,7 @@ def add_command(
             data, why = OMITTED_RESULT, f"{why}; the payload was {_excerpt(payload)}"
         made = Enqueued(
             *origin,
-            _if_valid("operation_id", given_id) or context._default_id(len(enqueued)),
+            chosen,
             _if_valid("resource", resource) or _UNNAMED,
             _if_valid("effect", effect) or _UNNAMED,
             _if_valid("lane", lane),
@@ -74,6 +79,7 @@ def add_cancellation(context: ApplyContext, given_id: object) -> None:
     """Enqueue a cancellation. An invalid id is ignored, because no command can have it."""
     enqueued = _enqueued_in(context)
     if name := _if_valid("operation_id", given_id):
+        name = naming.to_cancel(name) if (naming := context._naming()) else name
         enqueued.append(Enqueued(context.index, len(enqueued), context.term, context.time_ns, name, cancels=True))
 
 

@@ -1,22 +1,27 @@
 """The start of an embedded machine's snapshot: a head and chunks of ids. The application's chunks follow, unchanged.
 
 Format 2 adds the machine's version, its endings and what a machine on disk needs. Format 3 adds the commands that
-a machine in memory has rejected or abandoned, and the newest forgotten index. Each is written only if it is needed.
+a machine in memory has rejected or abandoned, and the newest forgotten index. Format 4 adds the two indexes of ids,
+which exist only under version 4 of the rules. Each is written only if it is needed.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from itertools import islice
 from typing import NamedTuple
 
 import msgspec
 
 from ...api.proposals.envelope import SNAPSHOT_MAGIC
 from ...base.errors import StorageCorrupt, StorageFormatUnknown
+from ...raft.core.contents import Contents, Volume
+from ...raft.core.id_index import StoredIndex, StoredShard
 from ...raft.node.apply.plain_log import PlainLog
 from .dedupe import Ids, Remembered
+from .dropped_ids import Span
 from .program import Program
 
-FORMAT_VERSION = 3
-_FIELDS_OF_FORMAT = {1: 3, 2: 6, 3: 8}
+FORMAT_VERSION = 4
+_FIELDS_OF_FORMAT = {1: 3, 2: 6, 3: 8, 4: 10}
 _IDS_IN_A_CHUNK = 1000
 
 
@@ -37,6 +42,13 @@ class DiskHead(NamedTuple):
     """The proposals from ``tracked_from`` on that had no effect. The ids alone would not show rejections."""
 
 
+class IndexHead(NamedTuple):
+    floor: int
+    next_volume: int
+    shards: int
+    """Each shard has a chunk of ids, after those of the records."""
+
+
 class Head(NamedTuple):
     applied: int
     forgotten_ns: int
@@ -47,24 +59,36 @@ class Head(NamedTuple):
     undone: list[int] | None = None
     """The first item is the index from which the list is complete. The rest are rejected or abandoned entries."""
     forgotten_index: int = 0
+    spans: list[Span] | None = None
+    indexes: tuple[IndexHead, IndexHead] | None = None
+    """Those of the dropped ids, and of the commands' ids."""
 
 
 def write_head(
     applied: int, ids: Ids, version: int, disk: DiskHead | None = None, undone: list[int] | None = None
-) -> Iterator[bytes]:
+) -> Contents:
     """Capture the ids now. The chunks may be read later, on another thread."""
     records = ids.records()
     starts = range(0, len(records), _IDS_IN_A_CHUNK)
     endings = dict(ids.endings) or None
     head = Head(applied, ids.forgotten_ns, len(starts), version, disk, endings, undone, ids.forgotten_index)
     number = 3 if undone or ids.forgotten_index else 1 if version == 1 and disk is None and not endings else 2
+    shards: list[StoredShard] = []
+    if ids.dropped.count or ids.dropped.floor or ids.commands.count:
+        stored = ids.dropped.capture(), ids.commands.capture()
+        dropped, commands = (IndexHead(each.floor, each.next_volume, len(each.shards)) for each in stored)
+        number, shards = 4, stored[0].shards + stored[1].shards
+        head = head._replace(
+            id_chunks=len(starts) + len(shards), spans=list(ids.dropped.spans), indexes=(dropped, commands)
+        )
 
     def chunks() -> Iterator[bytes]:
         yield SNAPSHOT_MAGIC + bytes((number,)) + msgspec.msgpack.encode(head[: _FIELDS_OF_FORMAT[number]])
         for start in starts:
             yield msgspec.msgpack.encode(records[start : start + _IDS_IN_A_CHUNK])
+        yield from map(msgspec.msgpack.encode, shards)
 
-    return chunks()
+    return Contents(ids.volumes, chunks())
 
 
 def decode_head(chunk: bytes) -> Head:
@@ -88,7 +112,9 @@ def without_files(chunk: bytes) -> bytes:
     return chunk[:4] + msgspec.msgpack.encode(head[: _FIELDS_OF_FORMAT[chunk[3]]])
 
 
-def read_head(chunks: Iterator[bytes], program: Program, *, on_disk: bool) -> tuple[Head | None, Ids]:
+def read_head(
+    chunks: Iterator[bytes], volumes: Iterable[Volume], program: Program, *, on_disk: bool
+) -> tuple[Head | None, Ids]:
     """Read up to the application's chunks. There is no head if the snapshot is from before the first command.
 
     Raises :class:`StorageCorrupt`, :class:`StorageFormatUnknown` or :class:`MachineTooOld`.
@@ -110,12 +136,17 @@ def read_head(chunks: Iterator[bytes], program: Program, *, on_disk: bool) -> tu
         )
     program.require(head.version, "the snapshot")
     records: list[Remembered] = []
+    count = sum([each.shards for each in head.indexes or ()])
     try:
-        for _ in range(head.id_chunks):
+        for _ in range(head.id_chunks - count):
             records += msgspec.msgpack.decode(next(chunks, b""), type=list[Remembered])
+        shards = iter([msgspec.msgpack.decode(next(chunks, b""), type=StoredShard) for _ in range(count)])
     except msgspec.DecodeError as error:
         raise _unreadable(error) from error
-    ids = Ids(records, head.forgotten_ns, head.forgotten_index)
+    ids, volumes = Ids(records, head.forgotten_ns, head.forgotten_index), list(volumes)
+    for index, stored in zip((ids.dropped, ids.commands), head.indexes or (), strict=False):
+        index.restore(StoredIndex(stored.floor, stored.next_volume, list(islice(shards, stored.shards))), volumes)
+    ids.dropped.continue_with(head.spans or ())
     ids.endings = dict(head.endings or {})
     return head, ids
 

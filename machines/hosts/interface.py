@@ -5,8 +5,9 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NamedTuple, Protocol
 
 from ...api.status import Check
-from ...base.errors import StorageError
+from ...base.errors import StorageCorrupt, StorageError
 from ...outbox.health.facts import Rewrite
+from ...raft.core.contents import Contents
 from ...raft.core.entry import Entry, EntryKind, Snapshot
 from ...raft.node.apply.staging import OnCaptured
 from ...raft.node.loop import RaftLoop
@@ -52,6 +53,15 @@ class Site(NamedTuple):
         readers: dict[int, Any] = dict.fromkeys(map(int, EntryKind), skip) | {_EMBEDDED: read}
         found: T = decode_snapshot(self.snapshots.body(snapshot), readers, readers.keys() - {_EMBEDDED})[_EMBEDDED]
         return found
+
+    def prepare_snapshot[T](self, snapshot: Snapshot, prepare: Callable[[Contents], T]) -> T:
+        """Like :meth:`read_snapshot`, but with the snapshot's volumes."""
+        volumes = Contents.of(self.snapshots.contents(snapshot)).volumes
+        try:
+            return self.read_snapshot(snapshot, lambda chunks: prepare(Contents(volumes, chunks)))
+        except StorageCorrupt:
+            self.snapshots.body(snapshot)  # A volume that went with its snapshot is no damage, so raise NotFound.
+            raise
 
 
 class Clearance(Protocol):

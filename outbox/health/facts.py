@@ -214,7 +214,6 @@ class NodeFacts(Struct, kw_only=True, omit_defaults=True):
     out_of_descriptors: str = ""
     snapshot_error: str = ""
     stuck_queries: Sequence[str] = ()
-    short_retention: str = ""
     differs_from: Sequence[str] = ()
     """The members whose latest state digest is not this node's."""
     problems: Sequence[str] = ()

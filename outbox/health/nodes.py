@@ -23,10 +23,6 @@ _PASSING = frozenset({"definitions", "retention", "timing", "machine-missing", "
 SEEN_BY_OTHERS = frozenset({"silent", "restarting", "lagging"})
 """The causes that :func:`of_reports` does not find."""
 _RELOAD = "correct that, and restart the node or, if it has a file, run:  fencepost node reload"
-_KEEP_IDS = (
-    "use UUIDv7 ids, or give every node a Node(retention=ProposalRetention(...)) whose limits hold all proposals "
-    "of one timeout, and restart the nodes one at a time"
-)
 _HISTORY = "fencepost explain HISTORY_CONFLICT"
 
 _SHARED: dict[str, tuple[str, str, Callable[[NodeFacts], str]]] = {
@@ -164,9 +160,6 @@ def _of_node(node: NodeFacts) -> Iterator[Finding]:
     if node.stuck_queries:
         message = f"queries do not end although their callers have gone: {'; '.join(node.stuck_queries)}"
         yield found("stuck-queries", message, "correct them, and restart its program")
-    if node.short_retention:
-        message = f"a proposal that is retried on {node.node} could be applied twice: {node.short_retention}"
-        yield found("short-retention", message, _KEEP_IDS)
     for problem in node.problems:
         yield found("configuration", problem, _RELOAD)
     if node.reload_error:

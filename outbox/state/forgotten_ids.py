@@ -15,7 +15,7 @@ FIRST_VOLUME = 10**15
 """The archive's volumes have the numbers of their blocks, which never get this high."""
 
 _LAST_DAY = (1 << 16) - 1
-_OF_A_MACHINE = re.compile(r"(entry|proposal)-\d+-[0-9a-f]{16}-\d+\+*").fullmatch
+_OF_A_MACHINE = re.compile(r"((entry|proposal)-\d+-[0-9a-f]{16}|proposal-[0-9a-f]{32})-\d+\+*").fullmatch
 
 
 def could_return(operation_id: str, finished_ns: int) -> bool:

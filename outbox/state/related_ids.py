@@ -42,14 +42,23 @@ def successor_of(operation_id: str) -> str:
     return successor if fits and generation < GENERATIONS_MAX else ""
 
 
+def is_uuid(operation_id: str) -> bool:
+    return operation_id.translate(_DIGITS_TO_ZERO) == _NIL_UUID
+
+
+def uuid_from(text: str, purpose: bytes) -> str:
+    """A hash in the form of a UUIDv4."""
+    digits = hashlib.blake2b(text.encode(), digest_size=15, person=purpose).hexdigest()
+    return f"{digits[:8]}-{digits[8:12]}-4{digits[12:15]}-8{digits[15:18]}-{digits[18:]}"
+
+
 def replacement_id(operation_id: str) -> str:
     """The id of the command that replaces this one: ``a~r1`` for ``a``, then ``a~r2``. Empty if it would be too long.
 
     The replacement of a UUID is another UUID, because a database column or an API may accept only UUIDs.
     """
-    if operation_id.translate(_DIGITS_TO_ZERO) == _NIL_UUID:
-        digits = hashlib.blake2b(operation_id.encode(), digest_size=15, person=b"replacement").hexdigest()
-        return f"{digits[:8]}-{digits[8:12]}-4{digits[12:15]}-8{digits[15:18]}-{digits[18:]}"
+    if is_uuid(operation_id):
+        return uuid_from(operation_id, b"replacement")
     original, _, number = operation_id.rpartition(_REPLACED)
     is_replacement = original and number in _REPLACEMENTS
     successor = f"{original}{_REPLACED}{_REPLACEMENTS[number] + 1}" if is_replacement else f"{operation_id}{_REPLACED}1"

@@ -120,10 +120,17 @@ class IdIndex:
         The work is proportional to the ids that were added, and the result does not depend on their order.
         """
         while self._recent > max(min(RECENT_MIN, self.count - self._recent + 4), self.count // RECENT_SHARE):
-            shards, sizes = self._shards, [len(shard.hashes) for shard in self._shards]
-            fullest = shards[at := sizes.index(max(sizes))]
-            shards[at : at + 1] = self._written(fullest.low, fullest.bits, *fullest.merged(self.floor))
-            self._arrange(shards)
+            self._rewrite_greatest([len(shard.hashes) for shard in self._shards])
+
+    def shrink(self) -> None:
+        """Rewrite the largest shard, which drops its ids below the floor."""
+        self._rewrite_greatest([shard.stored + len(shard.hashes) for shard in self._shards])
+
+    def _rewrite_greatest(self, sizes: list[int]) -> None:
+        shards = self._shards
+        chosen = shards[at := sizes.index(max(sizes))]
+        shards[at : at + 1] = self._written(chosen.low, chosen.bits, *chosen.merged(self.floor))
+        self._arrange(shards)
 
     def _written(self, low: int, bits: int, hashes: array[int], values: array[int]) -> Iterator[_Shard]:
         if len(hashes) >= SHARD_IDS_MAX:
@@ -142,6 +149,11 @@ class IdIndex:
     @property
     def volumes(self) -> list[Volume]:
         return [shard.volume for shard in self._shards if shard.volume]
+
+    @property
+    def recent_bytes(self) -> int:
+        """The size of what each snapshot has to write again."""
+        return self._recent * (8 + array(self._width).itemsize)
 
     def capture(self) -> StoredIndex:
         """A copy of everything but the volumes' contents."""

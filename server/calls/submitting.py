@@ -48,7 +48,7 @@ class Submissions:
         timeout_s: float,
     ) -> None:
         self.awaited = awaited
-        self._raft, self._levels, self._id_window = server.loop.raft, server.levels, server.id_window
+        self._raft, self._levels = server.loop.raft, server.levels
         self.clock, self.entropy = server.clock, server.directory.entropy
         self._connection = connection
         self._loop = loop
@@ -121,8 +121,6 @@ class Submissions:
         if len(data) > PAYLOAD_BYTES_MAX:
             raise CommandInvalid(f"a proposal of {len(data)} bytes; the limit is {PAYLOAD_BYTES_MAX} bytes")
         deadline, first, after_index = self._deadline(timeout_s), None, self._raft.commit_index
-        if operation_id and deadline > self._id_window.noted_until:
-            self._id_window.note_timeout(self._timeout_s if timeout_s is None else timeout_s)
         if self._raft.role is Role.LEADER and self._ended is None:  # Try once without the costlier retry code.
             first = self._connection.propose(data)
             key = self._deadlines.add(first, deadline)

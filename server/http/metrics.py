@@ -137,7 +137,6 @@ def _machine_work(out: _Scrape, node: WiredNode) -> None:
     interrupted = out.counter("machine_queries_interrupted", "Queries on disk that were told to end early.")
     stuck = out.gauge("machine_queries_stuck", "Queries on disk that do not end although their callers have gone.")
     sizes = out.gauge("machine_file_bytes", "The size of a SqliteMachine's `database` and of its `wal`.")
-    window = out.gauge("machine_id_window_seconds", "Age of the newest forgotten proposal id that is not a UUIDv7.")
     if node.staging is None:
         return
     measures, host = node.staging.measures, node.staging.host
@@ -145,8 +144,6 @@ def _machine_work(out: _Scrape, node: WiredNode) -> None:
     rejections.add(measures.rejections)
     seconds.add(measures.batches)
     reads.add(measures.reads)
-    if (window_s := node.id_window.seconds()) is not None:
-        window.add(window_s)
     for name, count in host.query_counts().items():
         {"interrupted": interrupted, "stuck": stuck}[name].add(count)
     for name, size in host.file_bytes().items():

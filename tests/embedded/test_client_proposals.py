@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+from contextlib import nullcontext
 from dataclasses import dataclass, make_dataclass
 from uuid import uuid4
 
@@ -30,6 +31,7 @@ from fencepost.client.proposals import RULES_FRESH_S
 from fencepost.outbox.state.codec import PAYLOAD_BYTES_MAX
 from fencepost.testing import Cluster
 
+from ..floor import at_level
 from ..machines.disk.support import pass_time, simulated
 from .support import Add, Counters, Mail, Post, mailing
 
@@ -186,12 +188,14 @@ async def test_the_retention_is_that_of_the_leader(ids):
     ):
         for name in "abcde":
             await client.propose(Add("a", 1), id=name)
-        assert (await client.propose(Add("a", 1), id="a")).replayed is (ids > 3)
+        with nullcontext() if ids > 3 else pytest.raises(ResultLost):
+            assert (await client.propose(Add("a", 1), id="a")).replayed
         cluster._options["retention"] = ProposalRetention(ids=1)
         await cluster.restart("n1")
         await pass_time(RULES_FRESH_S)
         await client.propose(Add("a", 1), id="f")
-        assert not (await client.propose(Add("a", 1), id="e")).replayed
+        with pytest.raises(ResultLost):
+            await client.propose(Add("a", 1), id="e")
 
 
 async def lose_an_answer(cluster, client, others, **options):
@@ -231,6 +235,7 @@ async def test_a_lost_answer_is_retried_only_under_an_id():
         assert isinstance((await lose_an_answer(cluster, client, 0)).exception(), OutcomeUnknown)
 
 
+@at_level(8)
 @simulated
 async def test_a_retry_leaves_the_outcome_unknown_if_the_id_is_forgotten():
     async with Cluster(1, machine=Counters, retention=FEW) as cluster, cluster.client() as client:
@@ -239,6 +244,13 @@ async def test_a_retry_leaves_the_outcome_unknown_if_the_id_is_forgotten():
         assert "its id may have been forgotten" in error.next_step
 
 
+@simulated
+async def test_a_retry_learns_that_it_was_applied_if_only_its_result_is_dropped():
+    async with Cluster(1, machine=Counters, retention=FEW) as cluster, cluster.client() as client:
+        assert isinstance((await lose_an_answer(cluster, client, FEW.ids, id="once")).exception(), ResultLost)
+
+
+@at_level(8)
 @simulated
 async def test_a_retry_reaches_the_next_leader_although_older_ids_are_forgotten():
     async with Cluster(3, machine=Counters, retention=FEW) as cluster, cluster.client() as client:

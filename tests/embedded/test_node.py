@@ -4,7 +4,7 @@ import asyncio
 import json
 import socket
 from collections.abc import Iterable
-from contextlib import aclosing
+from contextlib import AsyncExitStack, aclosing
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -24,6 +24,7 @@ from fencepost import (
     OperationIdReused,
     OutcomeUnknown,
     ProposalRetention,
+    ResultLost,
 )
 from fencepost.embedded.settings import configuration_of
 from fencepost.machines.applying.dedupe import Ids, Remembered
@@ -31,6 +32,7 @@ from fencepost.raft.core.entry import EntryKind
 from fencepost.server.config.settings import OutboxConfiguration
 from tests.waiting import eventually_async
 
+from ..floor import at_level
 from .support import Add, Counters, calm, counting
 
 pytestmark = pytest.mark.slow
@@ -116,13 +118,17 @@ async def test_a_node_works_with_custom_codecs_and_lease_reads(tmp_path: Path) -
         assert node._started.server.loop.raft.options.lease_reads
 
 
-async def test_expired_uuid7_is_not_applied_again(tmp_path: Path) -> None:
-    async with counting(tmp_path, retention=ProposalRetention(ids=1, seconds=2**62)) as cluster:
+@pytest.mark.parametrize(("level", "error"), [(8, OperationIdExpired), (9, ResultLost)])
+async def test_old_uuid7_is_not_applied_again(tmp_path: Path, level: int, error: type[Exception]) -> None:
+    async with AsyncExitStack() as stack:
+        stack.enter_context(at_level(level))
+        retention = ProposalRetention(ids=1, seconds=2**62)
+        cluster = await stack.enter_async_context(counting(tmp_path, retention=retention))
         node = cluster.nodes[await cluster.leader()]
         old = "0190a000-0000-7000-8000-000000000001"
         await node.propose(Add("a", 1), id=old)
         await node.propose(Add("a", 1), id="other")
-        with pytest.raises(OperationIdExpired):
+        with pytest.raises(error):
             await node.propose(Add("a", 1), id=old)
         assert cluster.machines["n1"].values == {"a": 2}
 

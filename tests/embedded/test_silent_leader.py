@@ -88,10 +88,13 @@ def test_proposal_without_an_id_is_not_resent_and_does_not_hold_up_the_next():
 
 def test_a_successors_refusal_does_not_hide_the_unknown_outcome_of_the_first_try():
     async def run():
-        async with Cluster(3, machine=Counters, election_timeout_s=0.4, retention=ProposalRetention(ids=1)) as cluster:
+        async with Cluster(
+            3, machine=Counters, election_timeout_s=0.4, retention=ProposalRetention(seconds=1)
+        ) as cluster:
             leader, caller = await leader_and_caller(cluster)
             old, *newer = (new_operation_id(10**18 + second * 10**9) for second in range(3))
             for each in newer:
+                await pass_time(2)
                 await caller.propose(Add("a", 1), id=each)
             resume = silence(cluster, leader)
             with pytest.raises(OutcomeUnknown) as raised:

@@ -1,7 +1,6 @@
 """The error of a proposal whose first try may have been executed, and whose second try was refused."""
 
 import asyncio
-import math
 from types import SimpleNamespace
 from typing import Any
 
@@ -55,7 +54,6 @@ async def proposed(second: FencepostError) -> object:
     composed: Any = SimpleNamespace(
         clock=None,
         levels=SimpleNamespace(level=RESENT_LEVEL - 1),
-        id_window=SimpleNamespace(noted_until=math.inf),
         directory=SimpleNamespace(entropy=None),
         loop=SimpleNamespace(raft=raft),
         client=lambda: OthersThatRefuse(second),

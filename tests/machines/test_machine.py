@@ -10,46 +10,23 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from fencepost import ConfigurationError, ProposalRetention
-from fencepost.api.proposals.codec import MsgpackCodec, checked
+from fencepost.api.proposals.codec import checked
 from fencepost.api.proposals.envelope import (
     SNAPSHOT_MAGIC,
-    ApplyResult,
     Envelope,
     Status,
     decode_envelope,
-    decode_result,
     encode_envelope,
 )
 from fencepost.base.errors import CommandInvalid, StorageCorrupt, StorageFormatUnknown
 from fencepost.machines.applying.applier import RESULT_BYTES_MAX, CannotApply
 from fencepost.machines.applying.dedupe import Ids, Remembered
-from fencepost.machines.hosts.memory.state import EmbeddedMachine
 from fencepost.machines.machine_codecs import codecs_of
-from fencepost.raft.core.entry import Entry, EntryKind
 from fencepost.raft.node.apply.machines import PreparingMachine
 from fencepost.raft.node.apply.plain_log import PlainLog
 
 from ..embedded.support import Add, Counters
-
-S = 1_000_000_000
-COMMANDS = MsgpackCodec[Any](Add)
-
-
-def embedded(machine: Any = None) -> EmbeddedMachine[Any, Any]:
-    machine = Counters() if machine is None else machine
-    return EmbeddedMachine(machine, *codecs_of(machine))
-
-
-def proposal(name: str, by: int = 1, id: str = "", retention: ProposalRetention = ProposalRetention()) -> bytes:  # noqa: B008 - a value
-    return encode_envelope(Envelope(id, retention if id else None, COMMANDS.encode(Add(name, by))))
-
-
-def entry(index: int, data: bytes, time_ns: int = 0) -> Entry:
-    return Entry(index, 3, EntryKind.EMBEDDED, time_ns or index * S, data)
-
-
-def say(machine: EmbeddedMachine[Any, Any], index: int, data: bytes, time_ns: int = 0) -> ApplyResult:
-    return decode_result(machine.apply(entry(index, data, time_ns)))
+from .applying import S, embedded, entry, proposal, say
 
 
 def test_repeated_id_returns_first_result() -> None:
@@ -271,7 +248,7 @@ def test_unreadable_snapshot_leaves_state_unchanged() -> None:
     say(machine, 1, proposal("b", 1, "y"))
     for damaged, error in (
         (chunks, RuntimeError),
-        ([b"fpm\x04" + chunks[0][4:], *chunks[1:]], StorageFormatUnknown),
+        ([b"fpm\x05" + chunks[0][4:], *chunks[1:]], StorageFormatUnknown),
         ([chunks[0][:-1], *chunks[1:]], StorageCorrupt),
         ([chunks[0]], StorageCorrupt),
     ):

@@ -35,7 +35,7 @@ def forgetting(*, at_level_7):
     ids = Ids()
     for index in (5, 9):
         ids.remember(
-            Remembered(str(index), b"", index, 1, 7, 0, b"", ""), ProposalRetention(ids=1), keeps_ids=at_level_7
+            Remembered(str(index), b"", index, 1, 7, 0, b"", ""), ProposalRetention(ids=1), rules=int(at_level_7)
         )
     return ids
 

@@ -392,7 +392,7 @@ LIMITS = {
         (
             "api.proposals.envelope:ProposalRetention.ids",
             "Default `ProposalRetention.ids`",
-            "Oldest ids forgotten",
+            "Oldest results dropped",
         ),
         (
             "api.proposals.envelope:ProposalRetention.result_bytes",
@@ -404,7 +404,6 @@ LIMITS = {
             "Default `ProposalRetention.seconds`",
             "Oldest ids forgotten",
         ),
-        ("machines.id_window:TIMEOUT_MAX_S", "Timeout that `short-retention` considers", "Counts as this"),
         ("machines.applying.applier:RESULT_BYTES_MAX", "Result of `apply`", "RESULT_LOST"),
         ("machines.applying.program:MACHINE_VERSION_MAX", "`machine_version`", "The start fails"),
         (

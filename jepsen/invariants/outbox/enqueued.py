@@ -57,7 +57,8 @@ class _Replaying(Property):
 class ExactCommands(_Replaying):
     """Each applied change has exactly its commands and cancellations, on every node.
 
-    A default id repeats only if a command ends in the same state again, and the machine enqueues something for that.
+    A default id repeats only if a command ends in the same state again, and the machine enqueues something for that, or
+    if a restore has lost the same change. A chosen id gets a suffix only after the machine has cancelled it.
     The commands get their lane positions in the order of enqueuing. ``LaneOrder`` checks that effects follow those.
     """
 
@@ -70,7 +71,7 @@ class ExactCommands(_Replaying):
         """The steps that have to be in the queue, each between the index of its change and that change."""
         self._queues: dict[tuple[int, int], list[Enqueued]] = {}
         """The checked queue, by incarnation and log index."""
-        self._default_ids: dict[str, tuple[Enqueued, Change]] = {}
+        self._default_ids: dict[str, tuple[Enqueued, Change, int]] = {}
         self._placed: dict[str, tuple[int, int]] = {}
         """The incarnation and log index at which each id first became a command."""
         self._first = ledger
@@ -118,11 +119,16 @@ class ExactCommands(_Replaying):
         if len(queue) != len(self._owed):
             raise self.broken(f"at index {at} the queue has {queue}, and the changes call for {self._owed}")
         for each, (index, step, change) in zip(queue, self._owed, strict=True):
-            if (each.index, _step_of(each)) != (index, replace(step, id=step.id or each.id)):
+            is_renamed = each.id.startswith(f"{step.id}~again-") and _was_cancelled(replay, step.id, each)
+            if (each.index, _step_of(each)) != (index, replace(step, id=each.id if is_renamed else step.id or each.id)):
                 raise self.broken(f"the queue has {each} where entry {index} has enqueued {step}")
             if not step.id:
-                first, earlier = self._default_ids.setdefault(each.id, (each, change))
-                if first != each and not (first.number == each.number and _is_same_ending(earlier, change)):
+                incarnation = self.ledger.incarnation
+                first, earlier, first_in = self._default_ids.setdefault(each.id, (each, change, incarnation))
+                is_retry = each.id.startswith("proposal-") and earlier == change and first_in < incarnation
+                if first != each and not (
+                    first.number == each.number and (is_retry or _is_same_ending(earlier, change))
+                ):
                     raise self.broken(f"{each} has the default id of {first}")
         self._queues[self.ledger.incarnation, at] = queue
 
@@ -222,6 +228,15 @@ def _apply_change(replay: Replay, entry: Entry) -> Change | None:
     replay.applier.apply([entry])
     last = replay.commands[-1:] if entry.kind == EntryKind.EMBEDDED else []
     return next((change_in(command) for index, command in last if index == entry.index), None)
+
+
+def _was_cancelled(replay: Replay, name: str, before: Enqueued) -> bool:
+    return any(
+        step.cancels and step.id == name and (index, number) < (before.index, before.number)
+        for index, command in replay.commands
+        if (change := change_in(command))
+        for number, step in enumerate(change.steps)
+    )
 
 
 def _is_same_ending(one: Change, other: Change) -> bool:

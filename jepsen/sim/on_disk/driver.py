@@ -22,6 +22,7 @@ from ....machines.hosts.disk.host import DiskHost
 from ....machines.hosts.disk.state import DiskApplier, DiskState
 from ....machines.hosts.interface import Answer
 from ....machines.hosts.staging import Staging
+from ....raft.core.contents import Contents
 from ....raft.core.entry import Entry
 from ....raft.core.events import Role
 from ....raft.reports import Consistency, Read
@@ -98,8 +99,9 @@ class SimDriver(Staging):
         return self.model.snapshot()
 
     def prepare(self, chunks: Iterable[bytes]) -> Any:
-        chunks = list(chunks)
-        return super().prepare(chunks), self.model.prepare(chunks)
+        contents = Contents.of(chunks)
+        volumes, body = list(contents.volumes), list(contents.body)
+        return super().prepare(Contents(volumes, body)), self.model.prepare(Contents(volumes, body))
 
     def adopt(self, prepared: Any) -> None:
         own, (head, ids, rows) = prepared

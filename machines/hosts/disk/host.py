@@ -12,6 +12,7 @@ from typing import Any
 from ....api.status import Check
 from ....base.errors import NotFound, SnapshotFailed, StorageError, StorageFull
 from ....outbox.health.facts import Rewrite
+from ....raft.core.contents import Contents
 from ....raft.core.entry import EntryKind, Snapshot
 from ....raft.node.apply.staging import Captured, OnCaptured
 from ....raft.node.copies import Copies
@@ -163,7 +164,9 @@ class DiskHost:
             if copy is None:
                 return Captured(head, is_whole)
             self._room.watch(copy)
-            return Captured(chain(head, copy), is_whole, partial(self._run, partial(self.state.release, copy)))
+            ids = Contents.of(head)
+            contents = Contents(ids.volumes, chain(ids.body, copy))
+            return Captured(contents, is_whole, partial(self._run, partial(self.state.release, copy)))
 
         def copied(outcome: Captured | SnapshotFailed) -> None:
             if isinstance(outcome, Captured) and not clearance.may_copy(is_edited=self.state.has_copied_edit):
@@ -176,8 +179,9 @@ class DiskHost:
 
     def prepare(self, chunks: Iterable[bytes]) -> _Prepared:
         """Read the ids. The application's chunks are read again later, if the core decides to use this snapshot."""
-        reading = iter(chunks)
-        prepared = read_head(reading, self.applier.program, on_disk=True)
+        contents = Contents.of(chunks)
+        reading = iter(contents.body)
+        prepared = read_head(reading, contents.volumes, self.applier.program, on_disk=True)
         skip(reading)
         return prepared
 
@@ -228,7 +232,7 @@ class DiskHost:
 
         def rewind() -> str:
             try:
-                prepared = self._site.read_snapshot(snapshot, self.prepare) if snapshot else (None, Ids())
+                prepared = self._site.prepare_snapshot(snapshot, self.prepare) if snapshot else (None, Ids())
             except NotFound:
                 return "the snapshot from which to rebuild the state was deleted"
             self.state.reopen(last_index, _position_in(prepared[0]))

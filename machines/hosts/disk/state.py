@@ -302,7 +302,7 @@ class DiskState[C, R]:
     def _replay(self, entry: Entry, batch: Batch) -> bytes:
         applier, index = self.applier, entry.index
         result = applier.apply(entry, self._replayed.pop(index, WITHOUT_RESULT))
-        applier.enqueued = self._replayed_enqueued.pop(index, ())
+        applier.recall(self._replayed_enqueued.pop(index, ()))
         if mark := self._replayed_marks.pop(index, 0):
             batch.marks[index] = mark
         if executed := applier.executed:

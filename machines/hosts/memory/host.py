@@ -76,7 +76,7 @@ class MemoryHost:
         ids = applier.ids
 
         def load() -> tuple[Prepared | None, list[bytes]]:
-            prepared = site.read_snapshot(snapshot, applier.prepare) if snapshot else None
+            prepared = site.prepare_snapshot(snapshot, applier.prepare) if snapshot else None
             return (prepared, []) if prepared and prepared.head else (None, list(self._initial()))
 
         def loaded(result: Any, error: BaseException | None) -> None:

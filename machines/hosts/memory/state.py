@@ -10,6 +10,7 @@ from typing import Any
 from ....api.proposals.codec import Codec
 from ....api.proposals.envelope import Delivery, Envelope
 from ....base.errors import SnapshotFailed
+from ....raft.core.contents import Contents
 from ....raft.core.entry import Entry
 from ....raft.node.apply.machines import PreparingMachine
 from ...applying.applier import USUAL, ProposalApplier, own_bytes
@@ -77,7 +78,7 @@ class EmbeddedMachine[C, R](ProposalApplier[C, R]):
             # Run a generator and copy buffers now. Later, they would show a newer state.
             chunks = list(chunks)
         self.has_snapshot = True
-        return chain(head, chunks)
+        return Contents(head.volumes, chain(head.body, chunks))
 
     def _as_bytes(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
         try:
@@ -101,8 +102,9 @@ class EmbeddedMachine[C, R](ProposalApplier[C, R]):
 
     def prepare(self, chunks: Iterable[bytes]) -> Prepared:
         """Decode a snapshot on any thread. Raises :class:`StorageCorrupt` or :class:`StorageFormatUnknown`."""
-        reading = iter(chunks)
-        head, ids = read_head(reading, self.program, on_disk=False)
+        contents = Contents.of(chunks)
+        reading = iter(contents.body)
+        head, ids = read_head(reading, contents.volumes, self.program, on_disk=False)
         if head is not None and isinstance(self._machine, PreparingMachine):
             with self.naming("prepare"):
                 return Prepared(head, ids, prepare_state(self._machine, self._measured(reading)))

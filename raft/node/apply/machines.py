@@ -92,6 +92,7 @@ class Applier:
     """Passes each entry to the machine for its kind. An unknown or failing entry is never skipped: it stops the node.
 
     A machine with a ``since_level`` attribute is left out of applying, snapshots and digests below that feature level.
+    The ``prepare`` of one that stages, or has the attribute ``takes_volumes``, gets the snapshot's volumes too.
     """
 
     def __init__(self, machines: Mapping[int, Machine | StagingMachine], *, point_entries: int = POINT_ENTRIES) -> None:
@@ -204,8 +205,9 @@ class Applier:
 
         def captured(part: Captured | SnapshotFailed) -> None:
             if isinstance(part, Captured):
-                own.append(part.contents)
-                part = part._replace(contents=contents)
+                section = part.contents if isinstance(part.contents, Contents) else Contents((), part.contents)
+                own.append(section.body)
+                part = part._replace(contents=Contents([*contents.volumes, *section.volumes], contents.body))
             done(part)
 
         return self.staging.capture(whole, captured)
@@ -231,7 +233,8 @@ class Applier:
         Raises :class:`StorageCorrupt` or :class:`StorageFormatUnknown`, and what a machine raises.
         """
         parts = Contents.of(contents)
-        readers = {kind: partial(_read, machine, parts.volumes) for kind, machine in self._all.items()}
+        volumes = list(parts.volumes)
+        readers = {kind: partial(_read, machine, volumes) for kind, machine in self._all.items()}
         return PreparedState(decode_snapshot(parts.body, readers, self._all.keys() - self._at_level(1).keys()))
 
     def adopt(self, prepared: PreparedState, last_index: int) -> None:
@@ -249,6 +252,6 @@ class Applier:
 
 
 def _read(machine: Machine, volumes: Iterable[Volume], chunks: Iterator[bytes]) -> Any:
-    if isinstance(machine, BatchingMachine):
+    if isinstance(machine, BatchingMachine | StagingMachine) or getattr(machine, "takes_volumes", False):
         chunks = Contents(volumes, chunks)
     return machine.prepare(chunks) if isinstance(machine, PreparingMachine) else list(chunks)

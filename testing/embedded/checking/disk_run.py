@@ -118,7 +118,7 @@ class DiskRun:
 
     def _move_to(self, position: int) -> None:
         self.position = self._committed = position
-        self._adapter.version = self._script.version_at(position)
+        self._adapter.version, self._adapter.ids = self._script.version_at(position), self._script.ids_at(position)
 
     def step(self) -> Flat:
         if self._committed < self.position == self._script.batch_start(self.position + 1):
@@ -142,6 +142,8 @@ class DiskRun:
             with self._machine._recording(limit):
                 script.apply(number, adapter, self._results)
             (adapter.applied, adapter.version), adapter.rejects = before, True
+            if adapter.enqueued:
+                adapter.ids = script.ids_at(number - 1)
             [entry] = run_trial(adapter, self._machine, trial)
             adapter.rejects = False
             if (recorded := decode_recorded(entry)) and recorded.reason.startswith(TOO_LARGE):

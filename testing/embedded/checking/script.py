@@ -1,7 +1,7 @@
 """The log that a check applies, and the comparison of what its runs have seen."""
 
 import sqlite3
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from typing import Any
@@ -11,8 +11,10 @@ from ....api.proposals.envelope import Status, decode_result, decode_version, pr
 from ....base.errors import ProposalRejected
 from ....base.units import SECOND
 from ....machines.applying.applier import CannotApply, ProposalApplier
+from ....machines.applying.dedupe import Ids
 from ....machines.applying.error_text import rejection_text
 from ....machines.machine_codecs import codecs_of
+from ....outbox.state.codec import Enqueued
 from ....raft.core.entry import Entry, EntryKind
 from .flat import Flat, difference, flatten
 
@@ -58,6 +60,18 @@ class Script:
         """For each entry, the version to which it migrates, or 0 if it is not a migration."""
         return [decode_version(proposal_in(data)) or 0 for data in self.entries]
 
+    @cached_property
+    def _enqueued(self) -> dict[int, Sequence[Enqueued]]:
+        """What each entry has enqueued when it was first applied."""
+        return {}
+
+    def ids_at(self, number: int) -> Ids:
+        """What a node would have from its snapshot and its log, after so many entries."""
+        ids = Ids()
+        for each in range(1, number + 1):
+            ids.commands.note(self._enqueued.get(each, ()), may_return=False)
+        return ids
+
     def version_at(self, number: int) -> int:
         return max([1, *self._versions[:number]])
 
@@ -92,6 +106,7 @@ class Script:
             answer = adapter.apply(entry)
             if invalid := [each.error for each in adapter.enqueued if each.error]:
                 raise StateMachineFaulty(f"{self.name(number)} enqueued an invalid command: {invalid[0]}")
+            self._enqueued.setdefault(number, adapter.enqueued)
             enqueued = flatten(adapter.enqueued, "result.enqueued") if adapter.enqueued else {}
             if self._migration(number):
                 return enqueued

@@ -23,6 +23,16 @@ def test_machine_gets_endings_under_crashes_and_the_run_repeats_exactly(on_disk:
     assert first.digest == run_plan(plan)[0].digest
 
 
+def test_ids_without_results_and_those_of_commands_last_through_crashes_and_a_restore() -> None:
+    settings = {"enqueues": 2, "on_disk": 1, "level": 9, "snapshot_entries": 8, "retained_entries": 0, "think_ms": 3000}
+    focus = Focus("cluster.restore machine.retries machine.crash", settings, faults=4)
+    result, run = run_plan(plan_of(2, SHORT, focus=focus))
+    assert result.failure is None
+    ids = run.stage.properties.reference.at_end().registers.embedded.ids
+    assert ids.dropped.volumes
+    assert ids.commands.volumes
+
+
 @pytest.mark.parametrize(
     ("name", "about"),
     [

@@ -13,7 +13,7 @@ from fencepost.outbox.dispatch.follow_ups import FollowUps
 
 from ...embedded.upgrades import cli
 from ...waiting import eventually_async
-from ..disk.support import simulated
+from ..disk.support import pass_time, simulated
 from .support import Cancel, Pay, Payout, Shop, both
 
 pytestmark = pytest.mark.slow
@@ -101,19 +101,17 @@ async def test_no_attempt_starts_after_a_cancellation(guarantee, monkeypatch):
         assert (await shop.endings(), shop.paid) == ([["later", "cancelled", "ann"], ["now", "cancelled", "bob"]], [])
 
 
-@pytest.mark.parametrize(("in_s", "first"), [(3600, "cancelled"), (0, "succeeded")])
 @simulated
-async def test_a_command_under_a_cancelled_id_is_a_dead_letter_and_no_repeat(in_s, first):
+async def test_a_command_under_an_id_that_an_operator_has_cancelled_is_a_dead_letter_and_no_repeat():
     async with (shop := Shop()).running(1):
         for _ in range(2):
-            command = await shop.command(Pay("ann", id="a", in_s=in_s))
-        if not in_s:
-            await command.result()
-        await shop.propose(Cancel("a"))
+            await shop.command(Pay("ann", id="a", in_s=3600))
+        await pass_time(1)
+        await shop.client.cancel("a")
         with pytest.raises(CommandFailed, match="'a' cannot be used again after its cancellation"):
             await (await shop.command(Pay("ann", id="a"))).result()
-        assert [state for _, state, _ in await shop.endings()] == [first, "dead"]
-        assert (await shop.causes(), shop.paid) == (["dead"], ["a"] * (first == "succeeded"))
+        assert [state for _, state, _ in await shop.endings()] == ["cancelled", "dead"]
+        assert (await shop.causes(), shop.paid) == (["dead"], [])
 
 
 @pytest.mark.parametrize(

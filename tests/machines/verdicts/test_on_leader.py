@@ -142,10 +142,11 @@ async def test_what_follows_an_entry_that_cannot_be_replayed_runs_again(nodes):
 
 @simulated
 async def test_an_id_that_is_repeated_or_expires_within_a_trial_has_the_effect_that_it_has_in_the_log():
-    async with Leaders(retention=ProposalRetention(ids=1)) as fleet:
+    async with Leaders(retention=ProposalRetention(seconds=1)) as fleet:
         node = await fleet.head()
         first, second = await outcomes(node, "tea", "tea", ids="aa")
         assert (second.result, second.replayed, RUNS) == (first.result, True, ["tea"])
+        await pass_time(2)
         told = await outcomes(node, "milk", "tea", "total", ids="bac")  # The first makes the node forget the second.
         assert not told[1].replayed
         assert sum((await fleet.stocks()).values()) == 4

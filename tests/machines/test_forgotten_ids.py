@@ -1,21 +1,18 @@
-"""Proposals whose ids are forgotten before their timeout has passed."""
+"""Retries of proposals whose results are dropped, or whose ids are forgotten."""
 
 import asyncio
-import math
+import shutil
 
 import pytest
-from structlog.testing import capture_logs
 
-from fencepost import OutcomeUnknown, ProposalRetention
-from fencepost.base.operation_ids import new_operation_id
-from fencepost.base.units import SECOND
-from fencepost.machines.id_window import TIMEOUT_MAX_S
-from fencepost.server.http.metrics import scrape
+from fencepost import OperationIdReused, OutcomeUnknown, ProposalRejected, ProposalRetention, ResultLost
 from fencepost.testing import Cluster
 
-from ..cli.running import run
-from ..embedded.support import Add, Counters, counting
+from ..embedded.support import Add, Counters
+from ..embedded.upgrades import cli
+from ..floor import at_level
 from .disk.support import accounts, pass_time, simulated
+from .enqueuing.support import Cancel, Pay, Shop
 
 pytestmark = pytest.mark.slow
 
@@ -50,6 +47,13 @@ async def lose_an_answer(cluster, others):
 
 
 @simulated
+async def test_own_retry_learns_that_it_was_applied_if_only_its_result_is_dropped():
+    async with Cluster(3, machine=Counters, retention=FEW) as cluster:
+        assert isinstance((await lose_an_answer(cluster, FEW.ids)).exception(), ResultLost)
+
+
+@at_level(8)
+@simulated
 async def test_own_retry_leaves_the_outcome_unknown_if_the_id_is_forgotten():
     async with Cluster(3, machine=Counters, retention=FEW) as cluster:
         error = (await lose_an_answer(cluster, FEW.ids)).exception()
@@ -63,6 +67,7 @@ async def test_own_retry_gets_the_first_result_while_the_id_is_remembered():
         assert (await lose_an_answer(cluster, FEW.ids - 1)).result().replayed
 
 
+@at_level(8)
 @simulated
 async def test_own_retry_is_applied_if_the_first_try_was_lost_and_only_older_ids_are_forgotten():
     async with Cluster(3, machine=Counters, retention=FEW) as cluster:
@@ -95,6 +100,7 @@ async def test_own_retry_is_applied_if_the_ids_of_an_idle_cluster_expire_meanwhi
         assert [await node.read(int) for node in cluster.nodes.values()] == [111] * 3
 
 
+@at_level(8)
 @simulated
 async def test_a_machine_on_disk_refuses_a_retry_whose_id_is_forgotten_also_in_a_replay():
     async with accounts(3, retention=FEW) as cluster:
@@ -118,81 +124,93 @@ async def test_a_machine_on_disk_refuses_a_retry_whose_id_is_forgotten_also_in_a
             assert node._started.server.staging.applier.ids.find("once") is None
 
 
-async def fill(node, ids="abcde", pause_s=0.0, **options):
-    for each in ids:
-        await node.propose(Add("a", 1), id=each, **options)
-        if pause_s:
-            await pass_time(pause_s)
+async def fill(node):
+    for each in "abcde":
+        await node.propose(Add("a", 1), id=each)
 
 
-def findings(node):
-    return [(each.name, each.cause, each.severity) for each in node._started.server.health.findings()]
-
-
+@pytest.mark.parametrize("kind", [False, True, "leader"])
 @simulated
-async def test_leader_reports_a_followers_short_window_until_it_has_grown():
-    async with Cluster(3, machine=Counters, retention=FEW) as cluster:
-        leader, caller = cluster.nodes[await cluster.leader()], await cluster.follower()
-        assert b"\nfencepost_machine_id_window_seconds " not in scrape(leader._started.server)[0]
-        with capture_logs() as logs:
-            await fill(cluster.nodes[caller], timeout_s=10)
-            await pass_time(2)
-        assert findings(leader) == [(caller, "short-retention", "attention")]
-        [logged] = [each for each in logs if each["event"] == "needs_attention"]
-        assert logged["error"].endswith("but proposals have a timeout of 10s")
-        assert b"\nfencepost_machine_id_window_seconds 2." in scrape(leader._started.server)[0]
-        await fill(cluster.nodes[caller], "fghij", pause_s=3.5, timeout_s=10)
-        assert findings(leader) == []
+async def test_ids_outlast_their_results_in_a_copy_and_a_restart(kind):
+    class Counting(Shop):
+        runs = 0
+
+        def act(self, *arguments):
+            self.runs += 1
+            super().act(*arguments)
+
+    async def check(node):
+        await shop.endings()
+        runs = shop.runs
+        for number in range(0, 40, 3):
+            with pytest.raises(ResultLost, match="applied before, but its result is no longer kept"):
+                await node.propose(Pay("ann"), id=str(number))
+        with pytest.raises(ProposalRejected, match="no longer kept"):
+            await node.propose(Pay("ann", then="reject"), id="rejected")
+        with pytest.raises(OperationIdReused):
+            await node.propose(Pay("bob"), id="0")
+        assert shop.runs == runs
+
+    async with (shop := Counting(kind)).running(retention=FEW, retained_entries=1) as cluster:
+        leader, absent = cluster.nodes[await cluster.leader()], await cluster.follower()
+        await cluster.stop(absent)
+        with pytest.raises(ProposalRejected):
+            await leader.propose(Pay("ann", then="reject"), id="rejected")
+        for number in range(50):
+            await leader.propose(Pay("ann"), id=str(number))
+        await shop.endings()
+        await leader.snapshot()
+        await pass_time(60)
+        await cluster.start(absent)
+        await shop.endings()
+        assert cluster.nodes[absent]._machine.ids.dropped.volumes
+        await check(cluster.nodes[absent])
+        for node in cluster.nodes.values():
+            await node.snapshot()
+        await cluster.restart(*cluster.names)
+        await check(cluster.nodes[await cluster.leader()])
+        assert len(await shop.endings()) == len(shop.paid) == 50
+        assert [len(node._machine.ids) for node in cluster.nodes.values()] == [51] * 3
 
 
-@pytest.mark.parametrize(
-    ("kind", "timeout_s", "pause_s", "is_reported"),
-    [
-        ("text", 5, 1, True),
-        ("text", 2, 1, False),
-        ("none", 5, 1, False),
-        ("uuid", 5, 1, False),
-        ("uuid of a fast clock", 5, 1, True),
-    ],
-)
+@pytest.mark.parametrize(("kind", "is_online"), [(False, False), (False, True), ("leader", True)])
+async def test_a_backup_has_the_ids_without_results(kind, is_online, tmp_path):
+    async with (shop := Shop(kind)).running(1, retention=FEW) as cluster:
+        for number in range(20):
+            await shop.propose(Cancel("nothing"), id=str(number))
+        await (cluster.nodes["n1"].backup(tmp_path / "backup") if is_online else cluster.nodes["n1"].snapshot())
+        await cluster.stop("n1")
+        if not is_online:
+            await cli(cluster, "snapshot", "save", tmp_path / "backup", "--data-dir", cluster.folder / "n1")
+        shutil.rmtree(cluster.folder)
+        await cli(cluster, "snapshot", "restore", tmp_path / "backup", cluster.folder / "n1")
+        await cluster.start()
+        await shop.client.release_cluster()
+        for number in range(17):
+            with pytest.raises(ResultLost):
+                await shop.propose(Cancel("nothing"), id=str(number))
+
+
+@pytest.mark.parametrize("kind", [False, True])
 @simulated
-async def test_only_ids_that_a_retry_would_repeat_are_reported(kind, timeout_s, pause_s, is_reported):
+async def test_a_machine_that_is_rebuilt_keeps_the_ids_without_results(kind):
+    async with (shop := Shop(kind)).running(1, retention=FEW, on_error="abandon") as cluster:
+        for number in range(20):
+            await shop.propose(Cancel("nothing"), id=str(number))
+        node = cluster.nodes["n1"]
+        await node.snapshot()
+        before = node._machine.ids
+        node._started.server.staging._rebuild()
+        await pass_time(1)
+        assert node._machine.ids is not before
+        with pytest.raises(ResultLost):
+            await shop.propose(Cancel("nothing"), id="0")
+
+
+@at_level(8)
+@simulated
+async def test_a_cluster_that_can_go_back_forgets_as_the_previous_release_does():
     async with Cluster(1, machine=Counters, retention=FEW) as cluster:
-        node = cluster.nodes[await cluster.leader()]
-        for number in range(5):
-            now_ns = node._started.server.clock.time_ns() + 90 * SECOND * ("fast" in kind)
-            name = {"text": str(number), "none": None}.get(kind, new_operation_id(now_ns))
-            await pass_time(pause_s)
-            await node.propose(Add("a", 1), id=name, timeout_s=timeout_s)
-        assert bool(findings(node)) is is_reported
-
-
-@simulated
-async def test_an_endless_timeout_counts_as_the_limit():
-    async with Cluster(1, machine=Counters, retention=FEW) as cluster:
-        node = cluster.nodes[await cluster.leader()]
-        await fill(node, timeout_s=math.inf)
-        assert TIMEOUT_MAX_S == 3600
-        assert node._started.server.id_window.shortfall().endswith("a timeout of 1h")
-
-
-@simulated
-async def test_a_rolling_restart_with_more_ids_ends_the_finding_under_the_same_load():
-    async with Cluster(3, machine=Counters, election_timeout_s=1, retention=FEW) as cluster:
-        for names, is_reported in (("abcdefgh", True), ("ijklmnop", False)):
-            node = cluster.nodes[await cluster.leader()]
-            await fill(node, names, pause_s=0.5, timeout_s=3)
-            assert bool(findings(node)) is is_reported
-            assert (await node.propose(Add("a", 1), id=names[3], timeout_s=3)).replayed is not is_reported
-            cluster._options["retention"] = ProposalRetention(ids=7)
-            for name in cluster.names:
-                await cluster.restart(name)
-
-
-async def test_only_the_strict_check_fails(tmp_path):
-    async with counting(tmp_path, retention=FEW) as cluster:
-        await fill(cluster.nodes[await cluster.leader()], timeout_s=60)
-        for line, code in (("check health", 0), ("check health --strict", 8), ("status", 0)):
-            result = await asyncio.to_thread(run, *line.split(), FENCEPOST_ENDPOINTS=cluster.endpoints[0])
-            assert (result.exit_code, "retried on n1 could be applied twice" in result.output) == (code, True)
-            assert line == "status" or "ProposalRetention" in result.output
+        await fill(node := cluster.nodes[await cluster.leader()])
+        assert not (await node.propose(Add("a", 1), id="a")).replayed
+        assert next(iter(node._machine.snapshot()))[3] == 3
