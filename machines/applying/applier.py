@@ -71,7 +71,7 @@ _NO_LONGER_KEPT = {
     Status.RESULT_LOST: "its result is no longer kept",
     Status.REJECTED: "it was rejected before, and the reason is no longer kept",
     Status.ABANDONED: "an error that is no longer kept",
-    Status.INVALID: "it was skipped before, and the reason is no longer kept",
+    Status.INVALID: f"it was {_SKIPPED}, and its index is no longer kept",
 }
 USUAL = Policy()
 _DIGEST = struct.Struct(">BQQQQ")

@@ -3,11 +3,11 @@
 import asyncio
 from uuid import UUID
 
-from ....base.errors import FencepostError, Outcome
+from ....base.errors import FencepostError, Outcome, ResultLost
 from ....testing.virtual.violation import Violation
 from .fleet import TICK_S, WITHIN_S, Fleet
 from .program import POISON_CENTS, SHAKY_CENTS
-from .rules import CHANGED_NOTHING, NOT_REPLAYED, SKIPPED, Payment, Read, glance
+from .rules import CHANGED_NOTHING, DROPPED, NOT_REPLAYED, SKIPPED, Payment, Read, glance
 
 TIMEOUT_S = 2.0
 
@@ -73,13 +73,17 @@ class Callers:
             node = self._fleet.nodes[name]
             applied = await node.propose(command, id=payment.id if payment.has_id else None, timeout_s=TIMEOUT_S)
         except Exception as error:  # A node that stops fails its calls with the program's own exception.
-            if isinstance(error, FencepostError) and error.outcome is not Outcome.UNKNOWN:
+            if is_dropped := isinstance(error, FencepostError) and DROPPED in error.message:
+                payment.refusals.append(DROPPED)
+            if isinstance(error, ResultLost):
+                payment.has_lost_result = True
+            elif isinstance(error, FencepostError) and error.outcome is not Outcome.UNKNOWN:
                 payment.open_tries -= 1
                 if NOT_REPLAYED in error.message:
                     payment.refusals.append(NOT_REPLAYED)
                 elif error.code in CHANGED_NOTHING:
                     payment.answers.append(error.code)
-                    payment.details.add(error.message)
+                    payment.details |= set() if is_dropped else {error.message}
                 elif "skip_entries" in error.message:  # The code is that of a refusal, but the id keeps this answer.
                     payment.answers.append(SKIPPED)
                 elif error.outcome is Outcome.REFUSED:

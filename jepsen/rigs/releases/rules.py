@@ -26,11 +26,13 @@ CAUSES = {
     "stopped": {"rollback", "skip"},
 }
 """For each alarm, what in a story can justify it."""
+DROPPED = "no longer kept, because of ProposalRetention.ids"
 REFUSALS = {
     "COMMAND_INVALID": {"kind"},
     "FIELD_UNKNOWN": {"field"},
     "OPERATION_ID_REUSED": {"field"},  # A new field changes the encoding of a retry.
     "OPERATION_ID_EXPIRED": {"short retention"},
+    DROPPED: {"short retention"},
     "MACHINE_TOO_OLD": {"rollback"},
     NOT_REPLAYED: {"shaky"},
 }
@@ -108,6 +110,8 @@ class Payment:
     """The stamp of each receipt, and the message of each error among the answers."""
     has_id: bool = True
     """A payment that is proposed without its id is never retried."""
+    has_lost_result: bool = False
+    """Whether a try was told that the payment was applied, but got no receipt."""
 
 
 class Read(NamedTuple):
@@ -198,6 +202,8 @@ def _problem_of(payment: Payment, rows: list[Row], history: History) -> str:
         return "a retry got another answer"
     if isinstance(told, tuple) and [told] != [(row.position, row.balance) for row in rows]:
         return "a receipt is contradicted"
+    if payment.has_lost_result and not rows:
+        return "not applied although a retry was told so"
     if rows and (isinstance(told, str) or not payment.open_tries):
         return "applied although it was refused"
     if rows and rows[0].note not in (payment.note, ALTERED):
