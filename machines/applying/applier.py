@@ -295,7 +295,8 @@ class ProposalApplier[C, R]:
             seen.add(envelope.operation_id)
         if (version := decode_version(entry.data)) is None:
             executed = self._execute(entry, envelope)
-            self._tried[1].note(self.enqueued)
+            if self.enqueued:
+                self._tried[1].note(self.enqueued)
             return executed
         if version != self.version + 1:
             return None

@@ -89,7 +89,7 @@ class Ids:
 
     def knows(self, operation_id: str) -> bool:
         """Whether the id is remembered, with or without its record. May read the disk."""
-        return operation_id in self._by_id or self.dropped.get(operation_id) is not None
+        return operation_id in self._by_id or (self.dropped.live > 0 and self.dropped.get(operation_id) is not None)
 
     def was_applied(self, operation_id: str, index: int) -> bool | None:
         """Whether the past entry at ``index``, which has this id, was applied. None if that is no longer known."""

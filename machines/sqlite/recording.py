@@ -54,20 +54,24 @@ class Recording:
         self._running: tuple[str, Any] | None = None
         """The statement that writes at this moment, and its values."""
         self._has_hash = True
+        self._has_failure = False
+        """Whether a write of this proposal has failed."""
         db.forget_unseen()
 
     def take(self) -> bytes:
         """Return the script of the proposal that has just run, and begin an empty one."""
-        places: dict[str, int] = {}
-        statements = [
-            (sql if (first := places.setdefault(sql, at)) == at else first, values, fails)
-            for at, (sql, values, fails) in enumerate(self._statements)
-        ]
+        statements: list[Any] = self._statements
+        if len(statements) > 1:
+            places: dict[str, int] = {}
+            statements = [
+                (sql if (first := places.setdefault(sql, at)) == at else first, values, fails)
+                for at, (sql, values, fails) in enumerate(statements)
+            ]
         written = self._db.row_sum % MODULUS if self._has_hash and self._db.compares else None
-        script = Script(statements, written, self._fingerprint)
+        script = _encode(Script(statements, written, self._fingerprint))
         self._statements.clear()
-        self._bytes, self._texts, self._has_hash = 0, {}, True
-        return _encode(script)
+        self._bytes, self._texts, self._has_hash, self._has_failure = 0, {}, True, False
+        return script
 
     def run(self, method: Run, cursor: Cursor, sql: str, parameters: Any) -> Cursor:
         db = self._db
@@ -107,6 +111,7 @@ class Recording:
             return
         self._running, (sql, values) = None, running
         self._has_hash &= not self._db.written.is_behind
+        self._has_failure |= fails
         # SQLite could not bind such values either, so the statement has changed nothing and is left out.
         if fails and not _can_be_stored(sql, values):
             return
@@ -183,6 +188,7 @@ def replay(db: Writer, script: Script) -> None:
     statements, db.written.unnamed = script.statements, None  # The names count, as they did in the trial.
     for text, values, fails in statements:
         sql: Any = statements[text][0] if isinstance(text, int) else text
+        db._lacks_rowid = True  # Nobody asks for a rowid here, so the last one need not be reset.
         try:
             if (cursor := db.execute(sql, values)).description is not None:
                 cursor.fetchall()
