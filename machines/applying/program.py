@@ -28,12 +28,12 @@ An entry is applied under the rules that the log has admitted before it. They ar
 Version 2 changes ``SqliteMachine``: ``'now'`` is the entry's time, every insert has a ``lastrowid``, ``REGEXP`` exists,
 and a table can be dropped before those that refer to it. Version 3 allows deferred foreign keys. It also gives each
 migration of a machine on disk a batch of its own, in which a ``SqliteMachine`` turns foreign keys off.
-Version 4 needs feature level 9.
-It keeps an id whose result is dropped, derives default ids from the proposal's id, and gives a command a new id after
-the machine's own cancellation.
-In it, a proposal that every node runs may use transactions and harmless pragmas, and test ``rootpage`` for 0. The rows
-of a table that it creates are hashed without the table's name, and a library's own ``IntegrityError`` rejects it. In
-both modes, a proposal may switch ``recursive_triggers`` and ``legacy_alter_table``.
+
+Version 4 needs feature level 9. It keeps an id whose result is dropped, derives default ids from the proposal's id, and
+gives a command a new id after the machine's own cancellation. A proposal may switch ``recursive_triggers`` and
+``legacy_alter_table``. One that every node runs may also use transactions and harmless pragmas, and test ``rootpage``
+for 0. The rows of a table that it creates are hashed without the table's name, and a library's own ``IntegrityError``
+rejects it.
 """
 FLOOR_RULES = 3
 """The rules of the previous release. The log admits no later ones while the cluster can still go back to it."""

@@ -267,7 +267,8 @@ async def test_the_checksums_name_the_node_whose_bit_has_flipped(monkeypatch, ca
         # What a leader has computed from the wrong value is abandoned, and the repeat of its id then succeeds.
         expected = ["abandoned"] if fleet.apply_on is None and name == "n1" else []
         assert ((await fleet.stocks())[TARGET], list(await fleet.findings())) == (ITEMS[TARGET] + 1, expected)
-        assert "does not have its checksum" in caplog.text
+        is_outvoted_at_once = expected and voters - len(down) == 3
+        assert ("the cluster has abandoned it" if is_outvoted_at_once else "does not have its checksum") in caplog.text
 
 
 @pytest.mark.usefixtures("without_scans")

@@ -65,7 +65,8 @@ async def test_outcomes_that_were_read_again_are_compared(window, caplog):
         go_on()
         file = fleet.nodes["n3"]._started.server.verdicts.checker._file
         await eventually_async(lambda: fleet.copies["n3"] or file.standing.differs_at)
-        assert f"the outcome of entry {last_index - 2} is not" in caplog.text
+        why = "the outcome of entry {} is not" if fleet.apply_on == "all" else "at entry {}, its SQL could not be"
+        assert why.format(last_index - 2) in caplog.text
         await fleet.copied("n3")
         assert await fleet.stocks() == {"coffee": 2, "tea": WRITES}
 

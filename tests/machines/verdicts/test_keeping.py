@@ -59,7 +59,7 @@ class OwnRestore(SqliteMachine):
 
 class RestoringStores(Stores):
     def release(self, apply):
-        return lambda path: OwnRestore(path, schema=SCHEMA, apply=apply)
+        return lambda path: OwnRestore(path, schema=SCHEMA, apply=apply, apply_on="all")
 
 
 @pytest.mark.parametrize("stores", [Stores, RestoringStores])
