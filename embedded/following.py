@@ -9,6 +9,7 @@ from ..api.log import GetEntries
 from ..api.proposals.envelope import decode_envelope, decode_version, proposal_in
 from ..base.errors import NotFound
 from ..machines.applying.applier import ProposalApplier
+from ..machines.hosts.staging import Staging
 from ..raft.core.entry import Entry, EntryKind
 from ..raft.node.apply.staging import Phase
 from ..raft.node.loop import RaftLoop
@@ -18,20 +19,21 @@ from ..server.values import LogEntry
 LOAD_PAUSE_S = 0.05
 
 
-async def follow[C](
-    loop: RaftLoop, watch: Watch, connection: LocalConnection, machine: ProposalApplier[C, Any] | None, start: int
-) -> AsyncGenerator[LogEntry[C]]:
+async def follow(
+    loop: RaftLoop, watch: Watch, connection: LocalConnection, staging: Staging | None, start: int
+) -> AsyncGenerator[LogEntry[Any]]:
     """Yield the applied commands from index ``start`` until the node stops. See :meth:`Node.entries`."""
     applier, at = loop.applier, max(start, 1)
+    machine = staging.applier if staging else None
     while not watch.ended:
-        if _loads(loop):  # Until the load ends, the machine cannot tell which entries took effect.
+        if _loads(loop, staging):  # Until a load or replay ends, the machine cannot tell which entries took effect.
             await watch.leadership_changed(within_s=LOAD_PAUSE_S)
             continue
         page = await connection.ask(GetEntries(after_index=at - 1))
         if page.first_index > at:
             raise _compacted(f"the entries before {page.first_index} were compacted, and {at} was requested")
         for entry in page.entries:
-            if entry.index > applier.last_applied or _loads(loop):
+            if entry.index > applier.last_applied or _loads(loop, staging):
                 break
             at = entry.index + 1
             if machine is not None and (found := _applied(machine, entry)) is not None:
@@ -42,8 +44,8 @@ async def follow[C](
             await asyncio.sleep(0)  # Reading a page from memory never yields to the event loop, so yield here.
 
 
-def _loads(loop: RaftLoop) -> bool:
-    return loop.applier.condition.phase is Phase.LOADING
+def _loads(loop: RaftLoop, staging: Staging | None) -> bool:
+    return loop.applier.condition.phase is Phase.LOADING or bool(staging and (staging.is_replaying or staging.held))
 
 
 def _applied[C](machine: ProposalApplier[C, Any], entry: Entry) -> LogEntry[C] | None:

@@ -3,7 +3,7 @@
 import asyncio
 import os
 from collections.abc import AsyncGenerator, Callable, Collection, Iterable
-from contextlib import aclosing
+from contextlib import aclosing, closing
 from functools import partial
 from pathlib import Path
 from types import TracebackType
@@ -31,7 +31,9 @@ from ..machines.applying.program import Policy
 from ..machines.hosts.disk.host import DiskHost
 from ..machines.hosts.disk.state import DiskApplier, DiskState
 from ..machines.hosts.interface import MachineHost, no_query
+from ..machines.hosts.memory.captures import SavedState
 from ..machines.hosts.memory.host import MemoryHost
+from ..machines.hosts.memory.restoring import Restorer
 from ..machines.hosts.memory.reuse import MachineUse, acquire, check_methods, make_initial
 from ..machines.hosts.memory.state import EmbeddedMachine
 from ..machines.hosts.staging import Staging
@@ -39,8 +41,10 @@ from ..machines.machine_codecs import codecs_of
 from ..machines.protocols import AnyMachine, DiskStateMachine
 from ..outbox.dispatch.calls.timeouts import DRAIN_TIMEOUT_NS
 from ..outbox.status import STALL_AFTER_NS
+from ..raft.node.runner import BlockingRunner, run_on
 from ..server.calls.enqueued_commands import untyped_result
 from ..server.config.extensions import Extensions, Platform, own_thread
+from ..server.node import Server
 from ..server.process.starting import Patience
 from ..server.values import Applied, Leadership, LogEntry, NodeStatus
 from .following import follow
@@ -139,8 +143,8 @@ class Node[C, R]:
         log indexes of proposals to abandon without trying them; give it to every node. With ``hold_version``, the
         machine's version rises only on ``fencepost machine upgrade``.
 
-        With ``snapshot_at_stop``, a planned stop takes a snapshot of a machine in memory, so that the next release does
-        not apply old proposals again. A machine on disk never does that, and ignores the option.
+        A planned stop takes a snapshot of a machine in memory, which the next start uses only if the replay differs.
+        With ``snapshot_at_stop``, it always does, and replays nothing. A machine on disk ignores the option.
         """
         self._configuration = configuration_of(settings)
         self._retention = checked_retention(retention)
@@ -162,9 +166,8 @@ class Node[C, R]:
                 applier = DiskApplier(machine, self._commands, self._results, policy)
                 self._host = DiskHost(DiskState(machine, applier))
             else:
-                self._host = MemoryHost(
-                    EmbeddedMachine(machine, self._commands, self._results, policy), self._initial_state
-                )
+                adapter = EmbeddedMachine(machine, self._commands, self._results, policy)
+                self._host = MemoryHost(machine, adapter, self._initial_state)
             self._machine = self._host.applier
         self._running_node: RunningNode | None = None
         self._owner_loop: OwnerLoop | None = None
@@ -225,23 +228,21 @@ class Node[C, R]:
         self._owner_loop = OwnerLoop()
         configuration = self._configuration
         patience = self._patience = Patience(0 if is_in_use_here(configuration.node.data_dir) else self._start_wait_s)
-        in_memory = self._machine if isinstance(self._machine, EmbeddedMachine) else None
+        in_memory = self._host if isinstance(self._host, MemoryHost) else None
         make_runner = partial(self._platform.runner, asyncio.get_running_loop(), "fencepost-initial-state")
         try:
             async with self._starting:
                 if in_memory and self._use:
                     await make_initial(self._user_machine, self._use, Path(configuration.node.data_dir), make_runner())
-                    in_memory.reads_at_once = self._use.saved is not None and self._use.saved.needs_loop
-                    if in_memory.program.abandons:
+                    in_memory.applier.reads_at_once = self._use.saved is not None and self._use.saved.needs_loop
+                    if in_memory.applier.program.abandons:
                         self._initial_state()
                 decode = untyped_result if outbox is None else outbox._decode_result
                 make = partial(RunningNode.open, configuration, extensions, self._host, TIMEOUT_S, decode)
                 running = self._running_node = await patience.retry(make, secrets_of=configuration)
                 self._before_start(running)
                 if in_memory and self._use:
-                    ReplayGuard(self._user_machine, in_memory, self._use, running.server, make_runner).start()
-                    if self._snapshot_at_stop:
-                        LastSnapshot(running.server, in_memory).start()
+                    await self._guard_replay(running.server, in_memory, self._use, make_runner)
                 if self._log is not None and self._host is not None:
                     self._log._run_on(self, running, self._host)
                 if outbox is not None:
@@ -252,13 +253,23 @@ class Node[C, R]:
             raise
         return self
 
-    def _initial_state(self) -> Iterable[bytes]:
+    async def _guard_replay(
+        self, server: Server, host: MemoryHost, use: MachineUse, make_runner: Callable[[], BlockingRunner]
+    ) -> None:
+        machine = self._user_machine
+        last = LastSnapshot(server, machine, host, use, make_runner, replaces_log=self._snapshot_at_stop)
+        with closing(Restorer(machine, server.directory.path, make_runner())) as tool:
+            found = await run_on(tool.runner, last.read)
+            await ReplayGuard(machine, host.applier, use, server).start(tool, found[1] if found else None)
+        last.start(found)
+
+    def _initial_state(self) -> SavedState:
         if self._use is None or self._use.saved is None or self._use.initial is None:
             raise ConfigurationError(
                 f"{type(self._user_machine).__name__} cannot be rebuilt, because it gives no snapshot",
                 next_step='correct its snapshot(), or pass on_error="stop"',
             )
-        return self._use.saved.chunks()
+        return self._use.saved
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -273,7 +284,8 @@ class Node[C, R]:
 
         With ``hand_over``, finish running effects and transfer leadership first; otherwise the other nodes wait for an
         election timeout. Plain handlers get the rest of their timeout, because the process could not exit before them,
-        and all other effects get ``drain_timeout_s``. The rest takes a few seconds at most. Pending calls fail with an
+        and all other effects get ``drain_timeout_s``. The rest takes a few seconds at most, or up to 20 more for
+        the snapshot of a large state in memory. Pending calls fail with an
         error that says whether they may have taken effect.
         """
         self._patience.stop.set()
@@ -469,7 +481,8 @@ class Node[C, R]:
         :meth:`read_with_index` then gives a state to continue from.
         """
         running = self._running
-        applied = follow(running.server.loop, running.watch, running.connection, self._machine, start)
+        server = running.server
+        applied = follow(server.loop, running.watch, running.connection, server.staging, start)
         async with aclosing(applied):
             async for entry in applied:
                 yield entry

@@ -1,209 +1,132 @@
-"""Notices a machine "in memory" that has kept its state, for example in a file, before the log is applied to it again.
+"""Resets a machine "in memory" that has kept its state, for example in a file, before the log is applied to it again.
 
-Until a node has a snapshot, each start relies on the machine being in its initial state. So the node records that
-state, and the one that it leaves at its close. A start in any other than the initial state is logged.
-
-Such a start is not refused, because it can be right: a new release may have another initial state, the bytes of a
-snapshot may vary, and a machine may skip the commands that it has. For the same reasons, the initial state is restored
-only on two proofs: the machine has once started exactly as a node left it, and an old command changes it again.
+Until a node has a snapshot, each start relies on the machine being in its initial state. So the node stores that state,
+and restores it if the machine starts in another.
 """
 
-from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
 import msgspec
-from msgspec.structs import replace
 
-from ..base.errors import StorageError
+from ..base.errors import ConfigurationError, StorageError
 from ..base.logs import get_logger
-from ..machines.hosts.memory.captures import SMALL_BYTES, Capture, Fingerprint
+from ..machines.hosts.memory.captures import SMALL_BYTES, Capture, Fingerprint, SavedState
+from ..machines.hosts.memory.kept_files import KeptFile
+from ..machines.hosts.memory.preparing import connections_in
+from ..machines.hosts.memory.restoring import Restorer
 from ..machines.hosts.memory.reuse import MachineUse
 from ..machines.hosts.memory.state import EmbeddedMachine
-from ..raft.core.entry import Entry
-from ..raft.node.runner import BlockingRunner, run_on
+from ..raft.core.entry import Entry, EntryKind
+from ..raft.node.runner import run_on
 from ..server.node import Server
-from ..storage.directory.formatting import INITIAL_STATE
-from ..storage.statefiles import read_state, write_state
-
-WATCHED_ENTRIES_MAX = 100
-WATCHED_BYTES_MAX = 64 << 20
-"""The state is read after each replayed entry, on the node's loop, until it changes or one of these limits is met."""
+from ..storage.directory.formatting import INITIAL_SNAPSHOT, INITIAL_STATE
+from ..storage.statefiles import read_state
 
 _LOG = get_logger("fencepost.embedding")
-_IF_KEPT = (
-    "none if the machine keeps nothing between starts, or skips the proposals that it has; otherwise proposals count "
-    "twice, so empty its state before each start, or use a DiskStateMachine"
-)
+_EMPTY_IT = "empty its state before each start, because the log rebuilds it; or use a DiskStateMachine"
+_IF_KEPT = f"none if the machine keeps nothing between starts; otherwise proposals count twice, so {_EMPTY_IT}"
 
 
-class Record(msgspec.Struct, frozen=True):
-    """The body of the file ``initial-state``."""
+class Origin(msgspec.Struct, frozen=True):
+    """The first part of the file ``initial-snapshot``. The application's chunks are the second."""
 
-    instance_id: str
-    initial: Fingerprint | None = None
-    chunks: list[bytes] | None = None
-    """The initial state, if it is small."""
-    started: Fingerprint | None = None
-    left: Fingerprint | None = None
-    """``started`` and ``left`` are the states at both ends of the last run with commands; None after a crash."""
-    index: int = 0
-    """The applied index at the last close."""
+    build: str = ""
     keeps_state: bool = False
     """Whether the machine has been seen to keep its state between starts."""
-    shows_changes: bool = False
-    """Whether commands have been seen to change its snapshot, which is therefore not a stub."""
 
 
 class ReplayGuard:
-    def __init__(
-        self,
-        machine: Any,
-        adapter: EmbeddedMachine[Any, Any],
-        use: MachineUse,
-        server: Server,
-        make_runner: Callable[[], BlockingRunner],
-    ) -> None:
-        self._machine, self._adapter, self._use = machine, adapter, use
-        self._server, self._make_runner = server, make_runner
-        self._disk, self._path = server.directory.disk, server.directory.path / INITIAL_STATE
-        self._name = type(machine).__name__
-        self._started = use.initial
-        self._last_index = server.raft.log.last_index
-        self._record = Record(server.directory.instance_id)
-        self._replays = False
-        self._watched: list[Entry] = []
+    def __init__(self, machine: Any, adapter: EmbeddedMachine[Any, Any], use: MachineUse, server: Server) -> None:
+        self._machine, self._adapter, self._use, self._server = machine, adapter, use, server
+        self._file = KeptFile(server.directory, INITIAL_SNAPSHOT)
+        self._found: list[bytes] | None = None
+        """The state in which the machine has started, if it is small and was reset."""
 
-    # -- the record ---------------------------------------------------------------------------------
-
-    def start(self) -> None:
-        """Call this once the node is loaded, and before it runs. Like opening the directory, it writes a small file."""
+    async def start(self, tool: Restorer, at_stop: Fingerprint | None) -> None:
+        """Call this once the node is loaded, and before it runs. ``at_stop`` is the state of the last planned stop."""
+        found, log, build = self._use.saved, self._server.raft.log, self._adapter.program.build
         if self._adapter.has_snapshot:
-            with suppress(OSError):
-                self._disk.unlink(self._path)
+            self._file.remove()
+            KeptFile(self._server.directory, INITIAL_STATE).remove()
             return
-        with suppress(StorageError, msgspec.ValidationError):  # Without a record, a replay is logged as unverified.
-            found = msgspec.convert(read_state(self._disk, self._path, INITIAL_STATE), Record)
-            if found.instance_id == self._record.instance_id:
-                self._record = found
-        self._learn()
-        self._write(replace(self._record, started=None, left=None))
-        self._adapter.intercept = self._first_entry
-        self._server.closers.append(self._close)
-
-    def _learn(self) -> None:
-        record, now = self._record, self._started
-        if not self._last_index:
-            self._take_as_initial()
-        elif record.left is not None and now != record.left:
-            self._record = replace(record, keeps_state=False)
-            if now == record.started:  # The last run left no trace, so this is the initial state.
-                self._take_as_initial()
-        elif record.left is not None and now != record.started:
-            self._record = replace(record, keeps_state=True)
-
-    def _take_as_initial(self) -> None:
-        is_small = self._started is not None and self._started.size <= SMALL_BYTES
-        chunks = list(self._use.saved.chunks()) if is_small and self._use.saved else None
-        self._record = replace(self._record, initial=self._started, chunks=chunks)
-
-    async def _close(self) -> None:
-        if self._adapter.has_snapshot or self._started is None:
+        if found is None or self._use.initial is None:
             return
-        runner = self._make_runner()
-        try:
-            if self._adapter.applied or self._adapter.version > 1:
-                if not self._replays:
-                    self._take_as_initial()
-                left = await Capture().take(self._machine, runner)
-                self._record = replace(
-                    self._record,
-                    started=self._started,
-                    left=left,
-                    index=self._server.applier.last_applied,
-                    shows_changes=self._record.shows_changes or left not in (None, self._started),
-                )
-            await run_on(runner, lambda: self._write(self._record))
-        finally:
-            runner.stop()
+        initial = tool.new_state()
+        origin = await run_on(tool.runner, lambda: self._read(initial))
+        is_same = origin is not None and initial.fingerprint == found.fingerprint
+        if is_same and origin is not None and origin.build == build:
+            return
+        may_replay = log.window_start > 1 or any(e.kind == EntryKind.EMBEDDED for e in log.slice(1, log.last_index))
+        if is_same or not may_replay:
+            await run_on(tool.runner, lambda: self._write(Origin(build), found))
+        elif origin is None:
+            _LOG.warning("state_machine_unverified", machine=self._adapter.name, next_step=_IF_KEPT)
+        else:
+            await self._reset(tool, origin, initial, found, is_as_left=found.fingerprint == at_stop)
 
-    def _write(self, record: Record) -> None:
-        try:
-            write_state(self._disk, self._path, INITIAL_STATE, msgspec.to_builtins(record, builtin_types=[bytes]))
-        except StorageError as error:  # A node must be able to start on a full disk.
-            _LOG.warning("initial_state_not_recorded", error=str(error))
+    async def _reset(
+        self, tool: Restorer, origin: Origin, initial: SavedState, found: SavedState, *, is_as_left: bool
+    ) -> None:
+        name, is_same_build = self._adapter.name, origin.build == self._adapter.program.build
+        is_kept = is_as_left or origin.keeps_state
+        after = await tool.restore_and_save(initial)
+        works = after is not None and after.fingerprint != found.fingerprint
+        # Another release may have another initial state, and then needs the fields that it has added.
+        if after and works and (is_kept or is_same_build or not await tool.has_lost_names(found, found, after)):
+            _LOG.warning("state_machine_reset", machine=name, reason="it has not started in its first initial state")
+            if is_as_left and not origin.keeps_state:
+                await run_on(tool.runner, lambda: self._write(Origin(origin.build, keeps_state=True), initial))
+            self._found = list(found.chunks()) if found.fingerprint.size <= SMALL_BYTES else None
+            self._use.replace_initial(tool.keep(after))
+            if self._found is not None and after.fingerprint.size <= SMALL_BYTES:
+                self._adapter.intercept = self._watch
+        elif not await tool.go_back(found) or (not works and (is_kept or (is_same_build and self._has_database()))):
+            raise ConfigurationError(
+                f"{name} does not start in its initial state, and restore does not reset it, so proposals would count "
+                "twice",
+                next_step=f"{_EMPTY_IT}; if you have changed the initial state on purpose, delete {self._file.path}",
+            )
+        else:
+            _LOG.warning("state_machine_not_initial", machine=name, next_step=_IF_KEPT)
 
-    # -- the replay ---------------------------------------------------------------------------------
-
-    def _first_entry(self, entry: Entry) -> bytes:
-        self._adapter.intercept = None
-        self._replays = entry.index <= self._last_index
-        record, now = self._record, self._started
-        if not self._replays:
-            return self._adapter.apply(entry)
-        if now is None or (not record.shows_changes and now == record.initial and (record.index or not now.size)):
-            self._unverified("its snapshot has not been seen to show its state")
-        elif record.initial is None and not record.keeps_state:
-            self._unverified("the data directory has no record of its initial state")
-        elif now != record.initial:
-            _LOG.warning("state_machine_not_initial", machine=self._name, next_step=_IF_KEPT)
-            if record.keeps_state:
-                return self._watch(entry)
-        return self._adapter.apply(entry)
-
-    def _unverified(self, reason: str) -> None:
-        _LOG.warning("state_machine_unverified", machine=self._name, reason=reason, next_step=_IF_KEPT)
+    def _has_database(self) -> bool:
+        return bool(connections_in(self._machine))
 
     def _watch(self, entry: Entry) -> bytes:
-        """Apply an entry that the machine has had before. If that changes it, begin again from the initial state."""
-        adapter = self._adapter
-        adapter.intercept = None
-        if entry.index > self._record.index:
-            return adapter.apply(entry)
-        try:
-            result = adapter.apply(entry)
-        except Exception:  # The kept state may be the cause, for example if a row exists already.
-            if not self._begin_again(self._fingerprint()):
-                raise
-            return self._retry(entry)
-        if (now := self._fingerprint()) is None:
-            return result
-        if now != self._started:
-            return adapter.apply(entry) if self._begin_again(now) else result
-        self._watched.append(entry)
-        if len(self._watched) < WATCHED_ENTRIES_MAX and len(self._watched) * now.size < WATCHED_BYTES_MAX:
-            adapter.intercept = self._watch
+        """Undo the reset if no old proposal changes the machine. It may skip them by an index that no snapshot has."""
+        assert self._server.replays is not None
+        adapter, last, before = self._adapter, self._server.replays.last_recorded, self._fingerprint()
+        result = adapter.apply(entry)
+        if before is None or self._fingerprint() != before or entry.index > last:
+            adapter.intercept = None
+        elif entry.index == last and adapter.applied and self._found is not None:
+            adapter.intercept = None
+            adapter.restore_application(self._found)
+            (saved := SavedState(self._server.directory.path)).read(self._found)
+            self._use.replace_initial(saved)
+            self._file.remove()
+            KeptFile(self._server.directory, INITIAL_STATE).remove()
         return result
 
-    def _retry(self, entry: Entry) -> bytes:
-        try:
-            return self._adapter.apply(entry)
-        except Exception:  # The kept state was not the cause, so the machine gets it back.
-            if self._use.saved is not None:
-                self._adapter.restore_application(list(self._use.saved.chunks()))
-            raise
-
-    def _begin_again(self, before: Fingerprint | None) -> bool:
-        """Restore the initial state, and apply the watched entries to it. False if the state has stayed as it was."""
-        if self._record.chunks is not None:
-            try:
-                self._adapter.restore_application(self._record.chunks)
-            except Exception as error:
-                _LOG.warning("state_machine_reset_failed", exc_info=error)
-        now = self._fingerprint()
-        if now is not None and now == self._record.initial:
-            _LOG.warning("state_machine_reset", machine=self._name, reason="it kept its state, and the log is replayed")
-        else:
-            _LOG.error("state_machine_applies_twice", machine=self._name, next_step=_IF_KEPT)
-            if now == before:
-                return False
-        self._adapter.forget_entries()
-        for entry in self._watched:
-            self._adapter.apply(entry)
-        return True
-
     def _fingerprint(self) -> Fingerprint | None:
-        try:
+        with suppress(Exception):  # A snapshot that fails does not stop a node.
             return Capture().read(self._machine.snapshot())
-        except Exception:  # A snapshot that fails does not stop a node.
-            return None
+        return None
+
+    def _read(self, into: SavedState) -> Origin | None:
+        directory = self._server.directory
+        with suppress(StorageError, msgspec.DecodeError):  # Without a record, a replay is logged as unverified.
+            if parts := self._file.read(b"".join, into.read):
+                return msgspec.msgpack.decode(parts[0], type=Origin)
+            older = read_state(directory.disk, directory.path / INITIAL_STATE, INITIAL_STATE)  # This is from 0.8.0.
+            if older.get("instance_id") == directory.instance_id and older.get("chunks") is not None:
+                into.read(older["chunks"])
+                return Origin("", bool(older.get("keeps_state")))
+        return None
+
+    def _write(self, origin: Origin, state: SavedState) -> None:
+        try:
+            self._file.write([msgspec.msgpack.encode(origin)], state.chunks())
+        except StorageError as error:  # A node must be able to start on a full disk.
+            _LOG.warning("initial_state_not_recorded", error=str(error))

@@ -41,7 +41,7 @@ from ..leases.service.quorum import Quorum
 from ..machines.applying.endings import Deliveries, MachineResource
 from ..machines.hosts.interface import Site
 from ..machines.hosts.missing import ProposalGuard
-from ..machines.hosts.staging import Staging
+from ..machines.hosts.staging import REPLAYING, Staging
 from ..machines.proposal_calls import ProposalCalls
 from ..machines.proposals import ProposalService
 from ..machines.replays.watch import ReplayWatch
@@ -551,6 +551,8 @@ class WiredNode:
             is_held=bool(self.hold.hold),
         )
         checks |= self.staging.host.checks() if self.staging else {}
+        if self.staging and self.staging.is_replaying and checks["applied"].ok:
+            checks["applied"] = Check(False, REPLAYING)
         return checks | self.history.readiness() | self._configuration_checks()
 
     def disk_status(self) -> Disk:

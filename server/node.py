@@ -19,7 +19,8 @@ from ..base.principal import Certificate
 from ..base.units import SECOND
 from ..client.api import Client
 from ..client.forwarding import ForwardingClient, PeerRoutes
-from ..machines.replays.watch import ReplayWatch
+from ..machines.replays.first_results import FirstResults
+from ..machines.replays.watch import ReplayWatch, open_results
 from ..machines.shared_log import staging_of
 from ..outbox.dispatch.calls.runtime import LoopRuntime
 from ..outbox.service.command_log import Lines
@@ -142,21 +143,26 @@ class Server(ConfiguredNode):
         undo.callback(self.directory.close)
         try:
             loaded = await run_on(runner, lambda: load(self._ports, self.settings, undo))
+            results = await run_on(runner, lambda: self._open_results(loaded))
         except BaseException:
             # Close on the same thread, so that the directory stays locked while a cancelled load repairs the log.
             await run_on(runner, undo.close)
             raise
         else:
-            self._assemble(loaded)
+            self._assemble(loaded, results)
         finally:
             runner.stop()
 
-    def _assemble(self, loaded: Loaded | None) -> None:
+    def _open_results(self, loaded: Loaded) -> FirstResults | None:
+        staging = staging_of(self._ports.machine)
+        return open_results(self.directory, staging, loaded.snapshot_store.newest()) if staging else None
+
+    def _assemble(self, loaded: Loaded | None, results: FirstResults | None = None) -> None:
         configuration = self.configuration
         try:
             super().__init__(self._ports, self.settings, loaded)
-            if self.staging is not None:
-                self.replays = ReplayWatch(self.loop, self.staging, self.directory, self._ports.runner("results"))
+            if self.staging is not None and results is not None:
+                self.replays = ReplayWatch(self.loop, self.staging, results, self._ports.runner("results"))
                 self.loop.observe(self.replays)
             self.routes = PeerRoutes(self.transport, configuration.node.client, lambda: self.raft.leader)
             self._forwarding = ForwardingWatch(self.raft, self.transport, self.client)
@@ -242,6 +248,8 @@ class Server(ConfiguredNode):
         await self._listener.start()
         if self.http_port is not None:
             await self.http_port.start()
+        if self.replays is not None:
+            self.replays.start()
         self.loop.start()
         self.loop.failed.add_done_callback(self._withdraw)
         self._forwarding.start()

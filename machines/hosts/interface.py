@@ -10,6 +10,7 @@ from ...outbox.health.facts import Rewrite
 from ...raft.core.contents import Contents
 from ...raft.core.entry import Entry, EntryKind, Snapshot
 from ...raft.node.apply.staging import OnCaptured
+from ...raft.node.apply.verdicts import Verdict
 from ...raft.node.loop import RaftLoop
 from ...raft.node.runner import BlockingRunner
 from ...raft.node.snapshot_format import decode_snapshot, skip
@@ -94,6 +95,19 @@ class Clearance(Protocol):
         """Whether the captured state may be sent away. ``is_edited`` says that another program has written to it."""
 
     def installed(self, *, is_copy: bool, had_given_way: bool) -> None: ...
+
+
+class Replays(Protocol):
+    """Compares a replay with what the entries did at first. ``replays/watch.py`` implements it."""
+
+    def opened(self) -> None:
+        """The machine is open, so its position is known."""
+
+    def staged(self, entries: list[Entry], results: list[bytes]) -> None: ...
+
+    def differs(self, index: int, change: str) -> None: ...
+
+    def follow(self, at: int, verdict: Verdict) -> None: ...
 
 
 class MachineHost(Protocol):

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Any
 
-from ...base.errors import NotLeader, StateMismatch
+from ...base.errors import NotLeader, SnapshotFailed, StateMismatch
 from ...base.units import SECOND
 from ...outbox.state.codec import Enqueued
 from ...raft.core.entry import Entry, Snapshot
@@ -21,11 +21,12 @@ from ..applying.applier import CannotApply, Orders
 from ..applying.batches import Batch, Job
 from ..applying.error_text import short_text
 from ..applying.trials import Trial, Tried
-from .interface import Clearance, MachineHost, Query, Site
+from .interface import Clearance, MachineHost, Query, Replays, Site
 from .measures import MachineMeasures
 
 AHEAD_ENTRIES_MAX = 1000
 """No batch begins while this many staged entries wait for their votes."""
+REPLAYING = "this node is still replaying its log"
 
 
 class Staging(LoopObserver):
@@ -49,6 +50,13 @@ class Staging(LoopObserver):
         self.trial: Trial | None = None
         """The trial that the machine is running, if any. ``trial_began`` is the time of its start."""
         self.trial_began = 0
+        self.replays: Replays | None = None
+        self.replays_to = 0
+        """The last entry that this node had applied before its start. Nothing is served until it has been compared."""
+        self.held = ""
+        """How the replay differs. The node then serves nothing until a copy arrives, or an operator accepts that."""
+        self._rebuilds_rows = False
+        """Whether the replay writes rows anew. Their marks have been compared only once the entries are applied."""
         self.measures = MachineMeasures()
         self._recent_ns = self._recent_entries = 0.0
         self._entries: list[Entry] = []
@@ -84,6 +92,12 @@ class Staging(LoopObserver):
         clearance.look_ahead(min(site.loop.raft.commit_index, site.loop.raft.durable_index), older)
         self._in_call = False
 
+    def watch_replay(self, replays: Replays, last_index: int) -> None:
+        """Call this before anything is staged."""
+        self.replays, self.replays_to = replays, last_index
+        if self.opened.done():
+            replays.opened()
+
     def stopped(self) -> None:
         self.host.stop()
         self._release_reads(0, is_right=False)
@@ -97,11 +111,14 @@ class Staging(LoopObserver):
         loop, failure, wanted = self._loop, self.failure, 0
         if self._starved:
             condition = Condition(Phase.STALLED, self._starved)
+        elif self.held and not (self._lack or self._given_way):
+            condition = Condition(Phase.STALLED, self.held)
         elif self._loading:
             condition = Condition(Phase.LOADING, self._loading)
         elif self._lack or self._given_way:
             waits = "this node waits for a copy from a leader that has it"
-            condition = Condition(Phase.MISSING, self._given_way or f"{self._lack}; {waits}")
+            reason = self._given_way or f"{self._lack}; {waits}"
+            condition = Condition(Phase.MISSING, f"{self.held}; {reason}" if self.held else reason)
             applies_to = self.reached_index if self._lack else loop.applier.last_applied
             wanted = max(self._wanted, applies_to, 1) if self._lack or self._wanted else 0
         elif failure is not None and not (failure.error and self._clearance.survives(failure)):
@@ -124,6 +141,26 @@ class Staging(LoopObserver):
         """Serve nothing until a copy of ``index`` or later has been installed."""
         self._given_way, self._wanted = reason, index if wants_copy else 0
         self._show()
+
+    @property
+    def is_replaying(self) -> bool:
+        reached = self._loop.applier.last_applied if self._rebuilds_rows else self.reached_index
+        return reached < self.replays_to
+
+    def hold(self, reason: str) -> None:
+        """See ``held``. An empty reason ends the hold."""
+        self.held = reason
+        self._show()
+        if not reason:
+            self._loop.soon(self._look_at_failure)
+            self._loop.soon(self.wake)
+
+    def _look_at_failure(self) -> None:
+        """Hold a replay that raises. Otherwise the cluster might abandon an entry that it has acknowledged."""
+        if (failure := self.failure) is None or self.replays is None or failure.index > self.replays_to:
+            return
+        if failure.error and failure.copy_helps and self._clearance.survives(failure):
+            self.replays.differs(failure.index, "was applied, and now raises")
 
     def is_sound(self) -> None:
         self._given_way, self._wanted = "", 0
@@ -254,8 +291,11 @@ class Staging(LoopObserver):
         self._versions |= batch.versions
         if batch.digest is not None:
             self._digests.append(batch.digest)
+        if self.replays and first <= self.replays_to:
+            self.replays.staged(entries, batch.results)
         if (failure := batch.failure) is not None:
             self.failure, self._is_tainted = failure, not failure.is_clean
+            self._look_at_failure()
             if self._is_tainted and self._clearance.survives(failure):
                 self._rebuild()
             self._show()
@@ -269,6 +309,8 @@ class Staging(LoopObserver):
     # -- applying and reading -----------------------------------------------------------------------
 
     def cleared(self) -> list[Entry]:
+        if self.held:
+            return []
         if entries := self._entries:
             del entries[: self._loop.applier.last_applied + 1 - entries[0].index]
         return entries[: max(self._clearance.cleared_index() + 1 - entries[0].index, 0)] if entries else []
@@ -294,6 +336,8 @@ class Staging(LoopObserver):
         """Start a query, and return a number for :meth:`confirm`. Raises :class:`NotLeader` if none may run now."""
         if reason := self._loop.applier.unavailable:
             raise NotLeader(reason)
+        if self.is_replaying:
+            raise NotLeader(REPLAYING)
         self.measures.reads += 1
         self.host.read(query, self.staged_index)
         return self._installs
@@ -326,7 +370,10 @@ class Staging(LoopObserver):
     # -- snapshots ----------------------------------------------------------------------------------
 
     def capture(self, whole: bool, done: OnCaptured) -> None:
-        self.host.capture(whole, self._clearance, done)
+        if self.is_replaying:
+            done(SnapshotFailed(REPLAYING, next_step="try again when the node is ready"))
+        else:
+            self.host.capture(whole, self._clearance, done)
 
     def prepare(self, chunks: Iterable[bytes]) -> Any:
         return self.host.prepare(chunks)
@@ -335,6 +382,7 @@ class Staging(LoopObserver):
         self.version, self.busy = self.host.adopt(prepared), True
 
     def restored(self, snapshot: Snapshot) -> None:
+        self.replays_to = 0
         self._install(snapshot, is_copy=True)
 
     def _install(self, snapshot: Snapshot | None, *, is_copy: bool) -> None:
@@ -347,7 +395,7 @@ class Staging(LoopObserver):
         self._loading = f"the state of {self.applier.name} is being loaded"
         self._show()
         self._in_call = True
-        is_wrong = is_copy and bool(self._given_way)
+        is_wrong = is_copy and bool(self._given_way or self.held)
         self.host.install(snapshot, partial(self._installed, self._installs, is_copy, is_wrong), is_wrong=is_wrong)
         self._in_call = False
 
@@ -355,6 +403,9 @@ class Staging(LoopObserver):
         if installs != self._installs:
             return
         self.busy = False
+        self._rebuilds_rows = self.applier.program.compares and self.host.stored.index < self.replays_to
+        if self.replays and not is_copy:
+            self.replays.opened()
         if not lack:
             self._clearance.installed(is_copy=is_copy, had_given_way=was_wrong)
             if (stored := self.host.stored).index > self._loop.raft.commit_index:

@@ -1,10 +1,11 @@
 """The file ``results``: the first outcome of each proposal that the node's next start may apply again.
 
-It is not synced, and nothing depends on it. An entry whose record is lost is simply not compared.
+It is not synced, so it survives a kill, but a power loss can cost its end. An entry without a record is not compared.
 """
 
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from math import inf
 from pathlib import Path
 from struct import Struct
 
@@ -33,79 +34,82 @@ _decode_difference = msgspec.msgpack.Decoder(ChangedResult).decode
 
 
 class FirstResults:
-    """Every method blocks, and may raise OSError. Call them on one thread."""
+    """Every method blocks, and may raise OSError. Only one thread at a time may write."""
 
     def __init__(self, disk: Disk, path: Path, instance_id: str, compare: Callable[[bytes, bytes], str]) -> None:
         """``compare`` says how an outcome has changed. ``instance_id`` makes another directory's file invalid."""
         self._disk, self._path, self._compare = disk, path, compare
         self._salt = google_crc32c.value(f"{path.name} {instance_id}".encode())
         self._file: File | None = None
-        self._size = self._through = 0
+        self._size = 0
+        self.last = (0, 0)
+        """The index and term of the last entry that has a record."""
         self._unread: Iterator[Row] = iter(())
         self._row: Row = (0, 0, b"")
         self.difference: ChangedResult | None = None
 
-    def open(self, snapshot_index: int, stored_index: int) -> None:
-        """Read the file. A stored difference is kept only if the coming replay will not reach its entry again."""
+    def open(self, snapshot_index: int) -> None:
         for last, body, record in self._records():
-            self._size, self._through = self._size + len(record), last or self._through
-            if not last and (found := _decode_difference(body)).entry <= max(snapshot_index, stored_index):
-                self.difference = found
+            self._size += len(record)
+            if not last:
+                self.difference = _decode_difference(body)
+        self._unread = (row for last, body, _ in self._records() if last for row in _decode_rows(body))
         self.trim(snapshot_index)
 
-    def take(self, rows: list[Row]) -> None:
-        """Compare the outcomes of entries that were applied before, and record the others."""
-        if rows and rows[0][0] <= self._through:
-            self._look_for_difference([row for row in rows if row[0] <= self._through])
-            rows = [row for row in rows if row[0] > self._through]
-        if rows:
-            self._append(self._record(rows[-1][0], [_cut(r) if len(r[2]) > RESULT_BYTES_MAX else r for r in rows]))
-            self._through = rows[-1][0]
-
-    def _look_for_difference(self, rows: list[Row]) -> None:
-        """Note the first result that differs. Later differences may merely follow from that one."""
-        for row in () if self.difference else rows:
-            while self._row[0] < row[0]:
-                self._row = next(self._unread, (self._through + 1, 0, b""))
+    def first_difference(self, rows: list[Row]) -> ChangedResult | None:
+        """Compare the next outcomes with the recorded ones. Later differences may merely follow from the first."""
+        for row in rows:
+            with suppress(OSError):  # A record that cannot be read is lost.
+                while self._row[0] < row[0]:
+                    self._row = next(self._unread, (row[0], 0, b""))
             first = self._row
             if first != row and first[:2] == row[:2] and (change := self._compare(first[2], row[2])):
-                self.difference = ChangedResult(row[0], change)
-                self._append(self._record(0, self.difference))
-                return
+                return ChangedResult(row[0], change)
+        return None
 
-    def trim(self, snapshot_index: int) -> None:
-        """Write the file anew, without what the snapshot covers, and without a torn end."""
+    def stop_comparing(self) -> None:
+        self._unread, self._row = iter(()), (0, 0, b"")
+
+    def record(self, rows: list[Row]) -> None:
+        """Record the outcomes of those entries that have none yet."""
+        if rows[0][0] <= self.last[0] and not (rows := [row for row in rows if row[0] > self.last[0]]):
+            return
+        self._append(self._record(rows[-1][0], [_cut(r) if len(r[2]) > RESULT_BYTES_MAX else r for r in rows]))
+        self.last = rows[-1][:2]
+
+    def note(self, difference: ChangedResult) -> None:
+        self.difference = difference
+        self._append(self._record(0, difference))
+
+    def trim(self, snapshot_index: int, end: float = inf) -> None:
+        """Write the file anew with the records between these indexes, and without a torn end."""
         if not self._size:
             return
         self.close()
-        temporary, size, through = self._path.with_name(self._path.name + TEMPORARY), 0, 0
+        temporary, size, newest = self._path.with_name(self._path.name + TEMPORARY), 0, b""
         block = bytearray(self._record(0, self.difference) if self.difference else b"")
         file = create_anew(self._disk, temporary)
         try:
-            for last, _, record in self._records():
-                if last > snapshot_index:
+            for last, body, record in self._records():
+                if snapshot_index < last < end:
                     block += record
-                    through = last
+                    newest = body
                 if len(block) >= BLOCK_BYTES:
                     size += write_fully(file, size, [bytes(block)])
                     block.clear()
             size += write_fully(file, size, [bytes(block)]) if block else 0
-            # A difference must survive a crash, because no replay can find it again once a snapshot covers its entry.
+            # A difference must survive a crash, because no replay can find it again in a machine's files.
             if self.difference:
                 file.sync()
             self._disk.rename(temporary, self._path)
         finally:
             file.close()
-        self._size, self._through = size, through
-        self._unread = (row for last, body, _ in self._records() if last for row in _decode_rows(body))
-        self._row = (0, 0, b"")
+        self._size, self.last = size, _decode_rows(newest)[-1][:2] if newest else (0, 0)
 
-    def forget(self) -> None:
-        """Forget the difference and the recorded results. With those results, the next replay would find it again."""
-        self.close()
-        self.difference, self._size, self._through = None, 0, 0
-        with suppress(FileNotFoundError):
-            self._disk.unlink(self._path)
+    def forget(self, snapshot_index: int, end: float = inf) -> None:
+        """Forget the difference, and the results from ``end`` on, with which the next replay would find it again."""
+        self.difference = None
+        self.trim(snapshot_index, end)
 
     def close(self) -> None:
         file, self._file = self._file, None

@@ -8,6 +8,7 @@ from ...base.redaction import class_in
 from ...raft.core.entry import Entry, Snapshot
 from ...raft.core.events import Role, RoleChange
 from ...raft.node.apply.backlog import PIECE_ENTRIES
+from ...raft.node.apply.staging import Phase
 from ...raft.node.apply.verdicts import Abandoned, Admitted, Scanned, Settled, Verdict
 from ..applying.applier import CannotApply, Orders
 from ..applying.batches import Batch
@@ -207,6 +208,8 @@ class Checker(Part):
 
     def _follow(self, at: int, verdict: Verdict) -> None:
         self._known.read(at, verdict)
+        if self._staging.replays is not None:
+            self._staging.replays.follow(at, verdict)
         if isinstance(verdict, Settled):
             self._drop_marks(verdict.through)
         elif isinstance(verdict, Abandoned):
@@ -274,11 +277,16 @@ class Checker(Part):
             if known.through > staging.reached_index:
                 break
             self._known.drop_first()
-        if staging.failure and (failure := self._lone_failure()) and not self._loop.applier.stalled:
+        if staging.failure and (failure := self._lone_failure()) and self._may_ask_for_copy():
             is_firm = not self._known or self._known.first().firm
             self._has_lost(failure.index, f"apply has raised at entry {failure.index}", is_firm=is_firm)
             self.repair.show()
         return None
+
+    def _may_ask_for_copy(self) -> bool:
+        if self._staging.held and self._program.compares and not self._loop.is_sole_voter():
+            return self._loop.applier.condition.phase is Phase.STALLED
+        return not self._loop.applier.stalled
 
     def _lone_failure(self) -> CannotApply | None:
         """The failure of this node's machine, once the cluster has settled that entry without it."""
@@ -294,6 +302,10 @@ class Checker(Part):
         # Damage explains the difference, and the node already waits for a copy.
         if self._staging.host.damage is not None:
             return
+        if (replays := self._staging.replays) and (index <= self._staging.replays_to or self._loop.is_sole_voter()):
+            replays.differs(index, "has other rows" if index in self._lookahead.scans else "has another outcome")
+            if self._loop.is_sole_voter():
+                return
         difference = f"{subject_of(index, self._lookahead.scans)} is not the cluster's"
         if known.build != self._program.build:
             library = f" or SQLite ({self._program.library} here)" if self._program.library else ""
@@ -348,7 +360,7 @@ class Checker(Part):
         marks = behind(self._marks, after)
         is_damaged = staging.host.damage is not None
         # A node with a wrong state withdraws its votes on all entries that it has not applied.
-        if is_damaged or standing.differs_at:
+        if is_damaged or standing.differs_at or staging.held:
             staged, failure = applier.last_applied, None
         admitted, _ = self._lookahead.program_at(staged + 1)
         if staged < staging.reached_index or not (self._unsettled or (admitted and admitted.votes)):
@@ -366,7 +378,8 @@ class Checker(Part):
             failure=Failure(failure.index, failure.version, failure.error, self.survives(failure))
             if failure
             else Failure(),
-            differs_at=0 if is_damaged else standing.differs_at,
+            # If every voter said that it differs, the replicas would count as split, and go on with their new rows.
+            differs_at=0 if is_damaged or staging.held else standing.differs_at,
             difference="" if is_damaged else standing.difference,
             is_verified=is_verified,
             has_led=is_verified and self._loop.raft.log.term_at(self._verified) in standing.led_terms,

@@ -7,6 +7,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from ...api.findings import LAGS
 from ...api.machine import (
     AbandonedEntry,
     AdmittedProgram,
@@ -33,7 +34,7 @@ from ...raft.core.entry import Entry, EntryKind
 from ...raft.core.events import Refused
 from ...raft.core.level import UpgradeRefused
 from ...raft.node.apply.cluster import encode_change
-from ...raft.node.apply.verdicts import AllowVersion, Dismiss, Keep, Shrink, Split, Verdict
+from ...raft.node.apply.verdicts import Abandoned, AllowVersion, Dismiss, Keep, Shrink, Split, Verdict
 from ...raft.node.calls import PendingCall, refused_as, require_leader, unknown
 from ...raft.node.loop import RaftLoop
 from ...raft.node.waiters.proposals import ProposalSink
@@ -144,7 +145,7 @@ class MachineCalls:
         found, split_index = _findings(verdicts, self.reports()), verdicts.lookahead.record.split_index
         # An entry that is abandoned meanwhile has a higher index, so its finding is not dismissed unseen.
         indexes = [each.index for each in (*found.abandoned, found.failed_migration) if each]
-        indexes += [each.entry for each in found.changed_results.values()]
+        accepting = self._accepting(verdicts, found)
         indexes += [each.entry for each in found.overruled.values()]
         # Leave out states that contradict what callers were told. Only an operator may choose one of those.
         facts = {node: each for node, each in self._facts().items() if not (each.drift and each.drift.count)}
@@ -153,7 +154,7 @@ class MachineCalls:
         has_majority = any(is_majority(self.loop.raft.configuration, side) for side in sides)
         if found.split and (has_majority or not self._is_scanned(verdicts)):
             indexes.append(split_index)
-        elif found.split and not indexes:
+        elif found.split and not (indexes or accepting):
             why = "; ".join(self._differences(verdicts))
             remedy = after_split(on_leader=verdicts.lookahead.record.on_leader)
             raise WrongState(
@@ -163,7 +164,29 @@ class MachineCalls:
         # A dismissal ends all findings up to its index, including the split. So the split is recorded again.
         elif found.split:
             found, again = replace(found, split=""), [Split(found.split)]
-        self._record(verdicts, [Dismiss(max(indexes)), *again] if indexes else [], call, found)
+        self._record(verdicts, [*accepting, *([Dismiss(max(indexes))] if indexes else []), *again], call, found)
+
+    def _accepting(self, verdicts: Verdicts, found: MachineFindings) -> list[Verdict]:
+        """The records that accept a replay's new results. Raises while another voter can serve the first ones."""
+        raft, members, changed = self.loop.raft, self._members(verdicts), found.changed_results
+        records: list[Verdict] = [Dismiss(entry) for entry in sorted({each.entry for each in changed.values()})]
+        if not (held := [each.node for each in members if each.node in changed and each.stalled]):
+            return records
+        voters = [each for each in members if each.node in raft.configuration.voters and each.connected]
+        if sound := [each.node for each in voters if not each.stalled or each.stalled.startswith(LAGS)]:
+            raise WrongState(
+                f"the replay differs on {', '.join(held)}, but not on {', '.join(sound)}, so they would disagree",
+                next_step=f"start the earlier release there, or copy the state:  fencepost machine keep {sound[0]}",
+            )
+        if not (candidates := [each.node for each in voters if each.node in held]):
+            raise WrongState("no connected voter has a state with which to go on", next_step=_STATUS)
+        keeper = raft.node_id if raft.node_id in candidates else candidates[0]
+        # Otherwise a member that is absent would go on with the first results, and the log's marks would still count.
+        if verdicts.compares or len(held) < len(members) or len(records) > 1:
+            records[:0] = [Keep(keeper), *verdicts.gate.after_keep()]
+        if (failure := verdicts.failure) and keeper == raft.node_id and failure.index == changed[keeper].entry:
+            records.insert(0, Abandoned(failure.index, failure.error, failure.version))
+        return records
 
     @serves(UpgradeMachine)
     def upgrade(self, request: UpgradeMachine, reply: Reply[VersionAllowed]) -> None:
@@ -191,7 +214,8 @@ class MachineCalls:
             raise NotFound(f"the cluster has no member {node!r}", next_step=_STATUS)
         if reason := self._why_not_kept(verdicts, members[node]):
             raise WrongState(f"the state of {node} cannot be kept: {reason}", next_step=_STATUS)
-        if not verdicts.lookahead.record.split and not any(each.difference for each in members.values()):
+        differs = any(each.difference for each in members.values()) or any(e.changed_result for e in self.reports())
+        if not verdicts.lookahead.record.split and not differs:
             raise WrongState("the replicas are not split, and no member has given way", next_step=_STATUS)
         facts, report = self._facts().get(node), verdicts.decider.reports().get(node)
         loss = described(node, facts.drift if facts else None) if verdicts.lookahead.record.split else ""

@@ -15,9 +15,10 @@ from ...raft.node.apply.staging import Phase
 from ...raft.node.observers import LoopObserver
 from ...raft.ports import Randomness
 from ...transport.peers.interface import PeerNetwork
+from ..applying.applier import CannotApply
 from ..hosts.interface import Site
 from ..hosts.lag import LagWatch
-from ..hosts.staging import Staging
+from ..hosts.staging import REPLAYING, Staging
 from .checker import Checker
 from .decider import Decider
 from .gate import ProgramGate
@@ -70,6 +71,10 @@ class Verdicts:
         if staging.keeps_files or program.abandons:
             self.observers.append(LagWatch(loop, staging, site.directory.shortage))
 
+    @property
+    def failure(self) -> CannotApply | None:
+        return self._staging.failure
+
     def _heard(self, peer: str, message: MachineMessage) -> None:
         if message.is_report:
             self.decider.heard(peer, report_in(message.fields))
@@ -78,6 +83,8 @@ class Verdicts:
 
     def admits(self, proposal: bytes) -> bool:
         """Whether the leader may append this proposal now. Raises like :meth:`ProgramGate.admits`."""
+        if self._staging.is_replaying and self._site.loop.raft.role is Role.LEADER:
+            raise Busy(REPLAYING)
         if self.decider.rejoining.holds:
             raise Busy("most voters are taking a copy of the state")
         if self.decider.lacks_voters and self.sequencer.is_on:

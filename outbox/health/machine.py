@@ -13,7 +13,8 @@ AFTER_FAILED_MIGRATION = (
 )
 EXPLAIN_REPLAY = "fencepost explain STATE_DIVERGED"
 AFTER_CHANGED_RESULT = (
-    f"go back to the release that gave the first results (see {EXPLAIN_REPLAY}), or accept the new ones:  {_DISMISS}"
+    f"start the release that gave the first results ({EXPLAIN_REPLAY}); or if a voter still has them, copy its state "
+    f"with fencepost machine keep NODE; or else accept the new ones:  {_DISMISS}"
 )
 AFTER_OVERRULED = f"check that the cluster's rows are right, and correct them with proposals; then:  {_DISMISS}"
 
@@ -47,6 +48,8 @@ def of_machine(facts: Facts) -> Iterator[Finding]:
 
 def remedy_for_stall(facts: Facts) -> str:
     """A stalled member usually gets a copy of the state by itself. That needs a voter that has one."""
+    if any(each.changed_result for each in facts.nodes):
+        return AFTER_CHANGED_RESULT
     if (stranded := facts.stranded) is None:
         return "fencepost status"
     way_out = "put the machine's current files back, or restore a backup"

@@ -9,7 +9,7 @@
     DIR/log/         the log
     DIR/reserve      a file that is deleted to free space on a full disk
     DIR/snapshots/   snapshots and their volumes
-    DIR/initial-state   how an embedded machine in memory began; optional, and unused once there is a snapshot
+    DIR/initial-snapshot, DIR/last-snapshot   how an embedded machine in memory began, and last stopped; optional
     DIR/results      the first results of an embedded machine's proposals since the snapshot; optional
 
 The **instance id** is chosen at random when the directory is formatted. Peers remember it, so they notice if a node
@@ -40,8 +40,10 @@ from .formatting import (
     FIRST_RESULTS,
     FORMATTING,
     IDENTITY,
+    INITIAL_SNAPSHOT,
     INITIAL_STATE,
     INSTANCES,
+    LAST_SNAPSHOT,
     LOCK,
     LOG,
     MACHINE_STANDING,
@@ -70,6 +72,8 @@ _OURS = frozenset(
         BOOT,
         INSTANCES,
         INITIAL_STATE,
+        INITIAL_SNAPSHOT,
+        LAST_SNAPSHOT,
         MACHINE_STANDING,
         FIRST_RESULTS,
         LOG,

@@ -1,14 +1,14 @@
 """A machine that does not start in its initial state is reset or reported, and one that works is left alone."""
 
 import os
-import shutil
 import sqlite3
 from contextlib import closing
 
 import pytest
 from structlog.testing import capture_logs
 
-from fencepost import FencepostError, Node
+from fencepost import ConfigurationError, FencepostError, Node
+from fencepost.storage.statefiles import write_state
 
 from .support import counting
 
@@ -35,6 +35,11 @@ class Account:
 
     def restore(self, chunks):
         self.db.execute("UPDATE account SET cents = ?", (int(b"".join(chunks)),))
+
+
+class Silent(Account):
+    def apply(self, index: int, term: int, cents: int) -> None:
+        Account.apply(self, index, term, cents)
 
 
 class Skipping(Account):
@@ -79,107 +84,122 @@ def run(tmp_path):
                 balance = await node.read(lambda: machine.cents)
                 if then:
                     await then(node)
-                if crash:
-                    shutil.copy(tmp_path / "n1/initial-state", tmp_path / "before-close")
-        if crash:
-            shutil.copy(tmp_path / "before-close", tmp_path / "n1/initial-state")
+                await node.close(hand_over=not crash)
         events = [line["event"].partition("state_machine_")[2] for line in logs]
-        return balance, *filter(None, events)
+        return balance, *(each for each in events if each not in ("", "restore_failed"))
 
     return run
 
 
-async def test_a_state_that_was_kept_is_reset_at_every_start_and_ids_keep_their_results(run, db):
+CRASHES = pytest.mark.parametrize("crash", [False, True])
+
+
+@CRASHES
+@pytest.mark.parametrize("padding", [0, 1 << 20])
+async def test_a_state_that_was_kept_is_reset_at_every_start_and_ids_keep_their_results(run, db, crash, padding):
     async def retry(node):
         assert [(await node.propose(cents, id=f"deposit-{cents}")).result for cents in (0, 500)] == [0, 500]
 
-    assert await run(Account(db), 0, 500) == (500,)
-    assert await run(Account(db), then=retry) == (500, "not_initial", "reset")
-    assert await run(Account(db), 1, crash=True) == (501, "not_initial", "reset")
-    assert await run(Account(db)) == (501, "not_initial", "reset")
+    kind = type("Padded", (Account,), {"snapshot": lambda self: [b"%d" % self.cents, b" " * padding]})
+    assert await run(kind(db), 0, 500, crash=crash) == (500,)
+    assert await run(kind(db), then=retry, crash=crash) == (500, "reset")
+    assert await run(kind(db), 1, crash=crash) == (501, "reset")
+    assert await run(type("NextRelease", (kind,), {})(db)) == (501, "reset")
 
 
 async def test_a_machine_that_raises_for_an_old_command_is_reset(run, db):
     db.execute("CREATE TABLE account (cents CHECK (cents < 600))")
     db.execute("INSERT INTO account VALUES (0)")
     await run(Account(db), 500)
-    assert await run(Account(db)) == (500, "not_initial", "reset")
+    assert await run(Account(db)) == (500, "reset")
 
 
-async def test_a_first_run_that_crashes_leaves_no_proof_so_the_next_one_only_warns(run, db):
-    await run(Account(db), 500, crash=True)
-    assert await run(Account(db)) == (1000, "not_initial")
-    assert await run(Account(db)) == (500, "not_initial", "reset")
+@CRASHES
+async def test_a_machine_that_skips_what_it_has_keeps_it(run, db, crash):
+    class Quiet(Skipping):  # After a crash, a result that shows the balance would make the replay differ.
+        def apply(self, index: int, term: int, cents: int) -> int:
+            return super().apply(index, term, cents) * (not crash)
 
-
-async def test_a_machine_that_skips_what_it_has_is_left_alone(run, db):
-    await run(Skipping(db), 500)
-    assert await run(Skipping(db), 500, 1) == (501, "not_initial")
-    assert await run(Skipping(db)) == (501, "not_initial")
+    await run(Quiet(db), 500, crash=crash)
+    assert await run(Quiet(db), 500, 1, crash=crash) == (501, "reset")
+    assert await run(Quiet(db)) == (501, "unverified")
 
 
 async def test_a_release_that_cannot_apply_an_old_command_does_not_cost_the_state(run, db):
-    await run(Skipping(db), 500)
+    await run(Account(db), 500, crash=True)
     with pytest.raises(FencepostError, match="ZeroDivisionError"):
-        await run(type("Broken", (Skipping,), {"apply": lambda *_: 1 / 0})(db))
-    assert await run(Skipping(db)) == (500, "not_initial")
+        await run(type("Broken", (Account,), {"apply": lambda *_: 1 / 0})(db))
+    assert await run(Account(db)) == (500,)
 
 
-@pytest.mark.parametrize("limit", ["WATCHED_ENTRIES_MAX", "WATCHED_BYTES_MAX"])
-async def test_the_replay_is_watched_only_up_to_a_limit(run, db, monkeypatch, limit):
-    monkeypatch.setattr(f"fencepost.embedded.replay_guard.{limit}", 1)
-    await run(Account(db), 0, 500)
-    assert await run(Account(db)) == (1000, "not_initial")
-
-
-@pytest.mark.parametrize(
-    "methods", [{"restore": lambda *_: None}, {"snapshot": lambda self: [b"%d" % self.cents, b" " * (1 << 20)]}]
-)
-async def test_a_state_that_cannot_be_reset_is_an_error_and_emptying_it_helps(run, db, methods):
-    kind = type("Unresettable", (Account,), methods)
-    await run(kind(db), 500)
-    assert await run(kind(db)) == (1000, "not_initial", "applies_twice")
+@CRASHES
+@pytest.mark.parametrize("restore", [lambda *_: None, InMemory.restore])
+async def test_a_state_that_cannot_be_reset_is_refused_and_emptying_it_helps(run, db, restore, crash):
+    kind = type("Unresettable", (Account,), {"restore": restore})
+    await run(kind(db), 500, crash=crash)
+    with pytest.raises(ConfigurationError, match="would count twice"):
+        await run(kind(db))
+    assert kind(db).cents == 500
     db.execute("DROP TABLE account")
     assert await run(kind(db)) == (500,)
 
 
+async def test_an_initial_state_that_was_changed_on_purpose_counts_once_the_record_is_deleted(run, db, tmp_path):
+    kind = type("Unresettable", (Account,), {"restore": lambda *_: None, "apply": Silent.apply})
+    await run(kind(db), 500, crash=True)
+    db.execute("UPDATE account SET cents = 7")
+    with pytest.raises(ConfigurationError, match="would count twice") as refusal:
+        await run(kind(db))
+    os.unlink(refusal.value.next_step.rpartition("delete ")[2])
+    assert await run(kind(db)) == (507, "unverified")
+
+
 @pytest.mark.parametrize("snapshot", [lambda _: [], lambda _: [b"{}"], lambda _: None, lambda _: 1 / 0])
-async def test_a_stub_snapshot_works_and_is_reported(run, snapshot):
+async def test_a_stub_snapshot_works(run, snapshot):
     kind = type("Stub", (InMemory,), {"snapshot": snapshot})
     assert await run(kind(), 500) == (500,)
-    assert await run(kind()) == (500, "unverified")
+    assert await run(kind()) == (500,)
 
 
-async def test_a_changed_initial_state_counts_and_is_reported_once(run):
-    await run(InMemory(), 500, crash=True)
-    assert await run(InMemory()) == (500,)
-    assert await run(InMemory(7)) == (507, "not_initial")
+@CRASHES
+async def test_another_initial_state_does_not_change_the_past(run, crash):
+    kind = type("Restoring", (InMemory,), {"restore": lambda self, chunks: setattr(self, "cents", int(chunks[0]))})
+    await run(kind(), 500, crash=crash)
+    assert await run(type("NextRelease", (kind,), {})(7)) == (500, "reset")
+
+
+async def test_another_initial_state_counts_before_the_first_proposal(run):
+    await run(InMemory())
+    assert await run(InMemory(7), 500) == (507,)
     assert await run(InMemory(7)) == (507,)
 
 
-async def test_a_machine_whose_snapshots_vary_is_never_restored(run):
+async def test_a_machine_whose_snapshots_vary_needs_no_restore(run):
     await run(InMemory(padding=os.urandom(16)), 500)
     for _ in range(2):
         assert await run(InMemory(padding=os.urandom(16))) == (500, "not_initial")
 
 
 @pytest.mark.parametrize("spoil", [os.unlink, lambda path: path.write_bytes(b"damaged")])
-async def test_a_directory_without_a_record_is_reported_once(run, tmp_path, spoil):
+async def test_a_directory_without_a_record_is_reported(run, tmp_path, spoil):
     await run(InMemory(), 500)
-    spoil(tmp_path / "n1/initial-state")
+    spoil(tmp_path / "n1/initial-snapshot")
     assert await run(InMemory()) == (500, "unverified")
-    assert await run(InMemory()) == (500,)
 
 
-async def test_a_kept_state_is_not_taken_for_the_initial_one(run, db, tmp_path):
-    await run(Account(db), 500)
-    (tmp_path / "n1/initial-state").unlink()
-    assert await run(Account(db)) == (1000, "unverified")
-    assert await run(Account(db)) == (1500, "not_initial", "applies_twice")
+async def test_the_record_of_the_previous_release_is_used(run, db, tmp_path):
+    async def write_record(node):
+        directory = node._started.server.directory
+        body = {"instance_id": directory.instance_id, "chunks": [b"0"]}
+        write_state(directory.disk, directory.path / "initial-state", "initial-state", body)
+        (directory.path / "initial-snapshot").unlink()
+
+    await run(Account(db), 500, then=write_record, crash=True)
+    assert await run(Account(db)) == (500, "reset")
 
 
 async def test_a_snapshot_ends_the_need_for_a_record(run, db, tmp_path):
     await run(Account(db), 500, then=Node.snapshot)
     assert await run(Account(db), 1) == (501,)
     assert await run(Account(db)) == (501,)
-    assert not (tmp_path / "n1/initial-state").exists()
+    assert not (tmp_path / "n1/initial-snapshot").exists()

@@ -10,7 +10,7 @@ import msgspec
 import pytest
 from structlog.testing import capture_logs
 
-from fencepost import CommandInvalid, FencepostError, Node
+from fencepost import CommandInvalid, FencepostError, Node, NoLeader
 from fencepost.api.proposals.codec import MsgpackCodec
 from fencepost.api.proposals.envelope import Envelope, ProposalRetention, Status, encode_envelope
 from fencepost.api.proposals.fields import Fields
@@ -290,8 +290,9 @@ def test_a_node_that_was_rolled_back_warns_of_the_field_that_its_replay_drops():
             await asyncio.gather(node.propose(Add("a", 0)), node.propose(AddWithFee("a", 100, fee=10)))
             assert cluster.machines["n1"].values == {"a": 91}
             with capture_logs() as logs:
-                await cluster.restart()
-                await cluster.nodes["n1"].read(lambda: None)
+                await cluster.restart(hand_over=False)
+                with pytest.raises(NoLeader, match="its replay differs"):
+                    await cluster.nodes["n1"].read(lambda: None)
             return dropped(logs), cluster.machines["n1"].values
 
     assert simulate(run()) == ([["fee"]], {"a": 100})

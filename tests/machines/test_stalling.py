@@ -132,7 +132,7 @@ async def test_a_command_that_fails_on_its_leader_and_all_running_nodes_stops_th
 async def test_nobody_advises_skipping_a_command_that_a_node_applied_before_its_downgrade():
     async with Fleet(New, Old, Old) as fleet:
         await fleet.nodes["n1"].propose(RESET, id="r")
-        await fleet.stop("n1")
+        await fleet.stop("n1", hand_over=False)  # After a planned stop, it would keep what it has applied.
         await pass_time(3)
         assert all(node.status.role != "stopped" for node in fleet.nodes.values())
         await fleet.deploy(Old, "n1")

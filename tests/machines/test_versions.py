@@ -11,6 +11,7 @@ from fencepost.base.errors import CommandInvalid, ConfigurationError, MachineToo
 from fencepost.machines.applying.program import MACHINE_VERSION_MAX
 
 from ..embedded.upgrades import V1, V2, V3, Fleet
+from ..waiting import eventually_async
 from .disk.support import pass_time, simulated
 
 pytestmark = pytest.mark.slow
@@ -26,7 +27,7 @@ async def test_the_version_rises_to_the_lowest_of_the_members_at_one_index():
         await fleet.deploy(V3, "n1", "n2")
         node = fleet.nodes["n1"]
         await node.propose("a")
-        assert node.status.version_held_back_by == {"n3": "has version 1"}
+        await eventually_async(lambda: node.status.version_held_back_by == {"n3": "has version 1"})
         await fleet.deploy(V2, "n3")
         await fleet.reaches(2)
         await node.propose("b")

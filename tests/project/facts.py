@@ -420,7 +420,7 @@ LIMITS = {
             "Not found",
         ),
         ("machines.hosts.memory.preparing:ITEMS_MAX", "Items of a collection among them", "Not searched"),
-        ("embedded.last_snapshot:WRITE_S", "Writing a stop's snapshot", "The log is replayed"),
+        ("embedded.last_snapshot:WRITE_S", "Writing a stop's snapshot", "As after a crash"),
         (
             "machines.replays.first_results:RESULT_BYTES_MAX",
             "Result that a replay is compared with",

@@ -34,8 +34,7 @@ storage/log/store.py::_begin: self._on_failure
 api/handlers/joint_call.py::propose: self.decide
 outbox/dispatch/resource_session.py::pump: queue.withholds
 application/database/watch.py::hold: self._driver
-embedded/replay_guard.py::_watch: adapter.intercept
-embedded/replay_guard.py::start: self._adapter.intercept
+embedded/replay_guard.py::_reset: self._adapter.intercept
 machines/sqlite/writer.py::migrate: self._before
 server/http/commands.py::_get_when_done: call.scope[CONNECTION].on_lost
 server/http/commands.py::submit_command: call.scope[CONNECTION].on_lost
@@ -56,7 +55,7 @@ machines/applying/builds.py::build_of: isinstance(machine, Engine)
 machines/applying/program.py::__init__: isinstance(machine, Engine)
 machines/machine_codecs.py::codecs_of: getattr(machine, '_annotated_apply')
 embedded/node.py::__aenter__: in_memory
-embedded/node.py::__aenter__: isinstance(self._machine, EmbeddedMachine)
+embedded/node.py::__aenter__: isinstance(self._host, MemoryHost)
 embedded/node.py::__init__: isinstance(machine, DiskStateMachine)
 embedded/node.py::__init__: isinstance(machine, Log)
 machines/protocols.py::takes_context: isinstance(machine, DiskStateMachine)

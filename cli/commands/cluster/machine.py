@@ -110,7 +110,8 @@ def _remedies(body: MachineStatus) -> Iterator[str]:
     examples=("fencepost machine dismiss", "fencepost machine dismiss -o json"),
     help="End the findings that 'machine status' shows. Abandoned proposals stay abandoned. A failed migration is "
     "tried again. A split ends if a majority has the same rows and matches what callers were told. Otherwise it "
-    "stays, and the command says why. Results that a replay has changed stay changed.",
+    "stays, and the command says why. Nodes whose replay differs go on with the new results, unless a "
+    "voter still has the first ones.",
 )
 def dismiss(session: Session) -> None:
     found = session.ask(DismissFindings())

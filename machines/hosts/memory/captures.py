@@ -39,10 +39,14 @@ class Capture:
     def read(self, chunks: Iterable[bytes]) -> Fingerprint:
         """Take in more chunks, and return the fingerprint of all so far."""
         for chunk in chunks:
-            self._add(own_bytes(chunk))
+            self.add(own_bytes(chunk))
+        return self.fingerprint
+
+    @property
+    def fingerprint(self) -> Fingerprint:
         return Fingerprint(self._size, self._hash.digest())
 
-    def _add(self, chunk: bytes) -> None:
+    def add(self, chunk: bytes) -> None:
         self._hash.update(chunk)
         self._size += len(chunk)
 
@@ -83,8 +87,8 @@ class SavedState(Capture):
         self._file.seek(0)
         self._file.truncate()
 
-    def _add(self, chunk: bytes) -> None:
-        super()._add(chunk)
+    def add(self, chunk: bytes) -> None:
+        super().add(chunk)
         if self._size > SMALL_BYTES:
             self._file.rollover()  # Otherwise the chunk would be copied in memory first.
         self._file.write(len(chunk).to_bytes(8))
@@ -99,6 +103,12 @@ class SavedState(Capture):
         self._file.seek(0)
         while length := self._file.read(8):
             yield self._file.read(int.from_bytes(length))
+
+    def blocks(self) -> Iterator[bytes]:
+        """The contents in pieces of a fair size, however small the chunks are."""
+        chunks = self.chunks()
+        while part := _next_part(chunks):
+            yield b"".join(part)
 
     def close(self) -> None:
         with suppress(OSError):  # Closing flushes, which fails on a full disk.

@@ -1,7 +1,9 @@
 """The host of a machine in memory (``MachineHost``)."""
 
+import asyncio
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from ....api.status import Check
@@ -15,6 +17,9 @@ from ...applying.batches import Batch, Job, reaches_point, run_batch
 from ...applying.snapshot_head import Position
 from ...applying.trials import Trial, Tried
 from ..interface import Answer, Clearance, Query, Site
+from .attributes import has_shrunk, sizes
+from .captures import SavedState
+from .overlay import NO_DIGEST, Overlay
 from .state import EmbeddedMachine, Prepared
 
 STRIDE_ENTRIES = 16
@@ -32,11 +37,24 @@ class MemoryHost:
     is_closing = False
     is_empty = True
     stored = Position()
+    overlay: Overlay | None = None
 
-    def __init__(self, applier: EmbeddedMachine[Any, Any], initial: Callable[[], Iterable[bytes]]) -> None:
-        """``initial`` gives a snapshot of the application's state from before the first entry."""
-        self.applier = applier
+    def __init__(self, machine: Any, applier: EmbeddedMachine[Any, Any], initial: Callable[[], SavedState]) -> None:
+        """``initial`` gives the application's state from before the first entry, or raises ConfigurationError."""
+        self._machine, self.applier = machine, applier
         self._initial = initial
+        self._settling: asyncio.Task[None] | None = None
+        self._sizes: dict[str, int] = {}
+        """The sizes of the machine's attributes after the last batch. Empty if a snapshot has replaced them since."""
+        self._has_shrunk = False
+        self.apply_has_shrunk = False
+        """Whether ``apply`` has made an attribute smaller. It may then have brought the initial state back."""
+
+    def has_shrunk(self) -> bool:
+        """Whether something other than this node has ever made one of the machine's attributes smaller."""
+        if self._sizes and not self._has_shrunk:
+            self._has_shrunk = has_shrunk(self._sizes, sizes(self._machine))
+        return self._has_shrunk
 
     @property
     def snapshot_bytes(self) -> int:
@@ -62,6 +80,7 @@ class MemoryHost:
         return self.applier.prepare(chunks)
 
     def adopt(self, prepared: Prepared) -> int:
+        self._sizes = {}
         self.applier.adopt(prepared)
         return self.applier.version
 
@@ -73,11 +92,11 @@ class MemoryHost:
 
     def rewind(self, snapshot: Snapshot | None, done: Callable[[str], None]) -> None:
         site, applier, runner = self._site, self.applier, self._site.make_runner("rebuilding")
-        ids = applier.ids
+        ids, self._sizes = applier.ids, {}
 
         def load() -> tuple[Prepared | None, list[bytes]]:
             prepared = site.prepare_snapshot(snapshot, applier.prepare) if snapshot else None
-            return (prepared, []) if prepared and prepared.head else (None, list(self._initial()))
+            return (prepared, []) if prepared and prepared.head else (None, list(self._initial().chunks()))
 
         def loaded(result: Any, error: BaseException | None) -> None:
             if site.loop.stopped or applier.ids is not ids:  # A received snapshot has replaced the state meanwhile.
@@ -100,19 +119,45 @@ class MemoryHost:
         return True
 
     def apply(self, job: Job, done: Callable[[Batch], None]) -> None:
-        applier, batch = self.applier, Batch(job.entries[-1].index)
+        applier, first = self.applier, job.entries[0].index
         apply = applier.apply if applier.intercept is None else self._intercepted
+        overlay = self.overlay if self.overlay and first <= self.overlay.stop.index else None
+        if overlay is not None:
+            apply = partial(overlay.apply, apply)
+            if overlay.stop.index < job.entries[-1].index:
+                job = job._replace(entries=job.entries[: overlay.stop.index + 1 - first], ends_at_point=False)
+        batch = Batch(job.entries[-1].index)
+        self.has_shrunk()
         try:
             run_batch(applier, job, batch, apply, lambda scan: None, STRIDE_ENTRIES, isolates_migrations=False)
             if reaches_point(job, batch):
-                batch.digest = applier.state_digest()
+                batch.digest = applier.state_digest() if overlay is None else NO_DIGEST
         except Exception as error:
             if (shortage := shortage_behind(error)) is None:
                 raise
             if not self._can_rewind():
                 raise out_of_descriptors(shortage, f"{applier.name}.apply") from error
             batch = Batch(job.entries[0].index - 1, lost_to=error)
+        if overlay is not None and batch.last_index == overlay.stop.index:
+            self._sizes = {}
+            self._settling = self._site.loop.event_loop.create_task(self._settle(overlay, partial(done, batch)))
+            return
+        if batch.results or self._sizes:
+            before, self._sizes = self._sizes, sizes(self._machine)
+            self.apply_has_shrunk = self.apply_has_shrunk or has_shrunk(before, self._sizes)
         done(batch)
+
+    async def _settle(self, overlay: Overlay, done: Callable[[], None]) -> None:
+        loop, initial = self._site.loop, None
+        with suppress(ConfigurationError):
+            initial = self._initial()
+        try:
+            await overlay.settle(self._site, initial)
+        except Exception as error:
+            loop.fail(error)
+        else:
+            self._sizes = sizes(self._machine)
+            loop.guarded(done)()
 
     def _can_rewind(self) -> bool:
         """Whether the state can be rebuilt from a snapshot and the log.
@@ -121,7 +166,7 @@ class MemoryHost:
         twice.
         """
         with suppress(ConfigurationError):
-            return self.applier.program.abandons or self.snapshot_bytes > 0 or any(self._initial())
+            return self.applier.program.abandons or self.snapshot_bytes > 0 or self._initial().fingerprint.size > 0
         return False
 
     def _intercepted(self, entry: Entry) -> bytes:
@@ -150,7 +195,9 @@ class MemoryHost:
         query.answer.set_result(answer)
 
     def stop(self) -> None:
-        pass
+        if self._settling is not None:
+            self._settling.cancel()
 
     async def close(self) -> None:
-        pass
+        if self._settling is not None:
+            await asyncio.wait([self._settling])

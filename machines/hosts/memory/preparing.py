@@ -22,7 +22,7 @@ _COLLECTIONS: tuple[Any, ...] = (dict, list, tuple, set, frozenset, deque)
 
 def prepare_state(machine: PreparingMachine, chunks: Iterator[bytes]) -> Callable[[], Any]:
     """Decode on any thread. The result is called on the node's loop, and returns what ``adopt`` takes."""
-    if not _connections_in(machine):  # Without connections there is no second attempt, so the chunks need not be kept.
+    if not connections_in(machine):  # Without connections there is no second attempt, so the chunks need not be kept.
         state = machine.prepare(chunks)
         return lambda: state
     kept = list(chunks)
@@ -30,10 +30,10 @@ def prepare_state(machine: PreparingMachine, chunks: Iterator[bytes]) -> Callabl
         state = machine.prepare(iter(kept))
     except Exception:  # The wrong thread may be the cause, so try again on the loop, where any other error recurs.
         return lambda: machine.prepare(iter(kept))
-    return lambda: state if all(map(_works_here, _connections_in(state))) else machine.prepare(iter(kept))
+    return lambda: state if all(map(_works_here, connections_in(state))) else machine.prepare(iter(kept))
 
 
-def _connections_in(root: object) -> list[sqlite3.Connection]:
+def connections_in(root: object) -> list[sqlite3.Connection]:
     found: list[Any] = [root]
     seen = {id(root)}
     for each in found:

@@ -28,6 +28,11 @@ class MachineUse:
     changed: bool = False
     keep_alive: object = None
 
+    def replace_initial(self, saved: SavedState) -> None:
+        if self.saved is not None:
+            self.saved.close()
+        self.saved, self.initial = saved, saved.fingerprint
+
     def release(self, *, changed: bool) -> None:
         self.running = False
         self.changed |= changed

@@ -28,7 +28,7 @@ class EmbeddedMachine[C, R](ProposalApplier[C, R]):
     snapshot_bytes = 0
     """The size of the application's chunks in the last snapshot that was written or read."""
     has_snapshot = False
-    """Whether a snapshot of the application's state was captured or adopted, from which the next start will begin."""
+    """Whether a snapshot of the application's state was adopted."""
     reads_at_once = False
     """Whether the chunks must be read at once on the node's loop, as those of a ``sqlite3`` cursor must."""
     intercept: Callable[[Entry], bytes] | None = None
@@ -68,6 +68,11 @@ class EmbeddedMachine[C, R](ProposalApplier[C, R]):
 
     def snapshot(self) -> Iterable[bytes]:
         """Capture the current state. This call, and reading its result, raise :class:`SnapshotFailed`."""
+        head, chunks = self.snapshot_parts()
+        return Contents(head.volumes, chain(head.body, chunks))
+
+    def snapshot_parts(self) -> tuple[Contents, Iterable[bytes]]:
+        """The same in two parts: the head with the ids, and the application's chunks."""
         head = write_head(self.applied, self.ids, self.version, undone=list(self._undone))
         try:
             given = self._machine.snapshot()
@@ -77,8 +82,7 @@ class EmbeddedMachine[C, R](ProposalApplier[C, R]):
         if self.reads_at_once or isinstance(given, list | tuple) or inspect.isgeneratorfunction(self._machine.snapshot):
             # Run a generator and copy buffers now. Later, they would show a newer state.
             chunks = list(chunks)
-        self.has_snapshot = True
-        return Contents(head.volumes, chain(head.body, chunks))
+        return head, chunks
 
     def _as_bytes(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
         try:
@@ -136,6 +140,14 @@ class EmbeddedMachine[C, R](ProposalApplier[C, R]):
             self._machine.adopt(self._machine.prepare(iter(chunks)))
         else:
             self._machine.restore(list(chunks))
+
+    def take_ids(self, head: Head, ids: Ids) -> None:
+        """Take the ids of a snapshot at the present index. If no entry's fate differs, subscribers still get all."""
+        is_counted_alike = (head.applied, head.version) == (self.applied, self.version)
+        if is_counted_alike and {*self._undone[1:]} <= {*(head.undone or ())}:
+            self.ids = ids
+        else:
+            self.continue_from(head, ids)
 
     def forget_entries(self) -> None:
         """Return to the ids and the version from before the first entry."""

@@ -1,6 +1,11 @@
 """Two releases of a shop, of which the second has changed its logic without a new version."""
 
-from fencepost import ApplyContext, ProposalRejected
+import asyncio
+
+import pytest
+
+from fencepost import ApplyContext, Busy, NoLeader, ProposalRejected
+from fencepost.api.machine import DismissFindings, KeepState
 
 from ...embedded.upgrades import Fleet, Journal
 from ..disk.support import pass_time
@@ -26,25 +31,51 @@ class Dearer(Shop):
     fee = 3
 
 
-class Shops(Fleet):
-    def __init__(self, *programs, snapshot_at_stop=True, **options) -> None:
-        super().__init__(*programs, snapshot_at_stop=snapshot_at_stop, **options)
+class Stricter(Shop):
+    def apply(self, context: ApplyContext, order: str) -> int:
+        return super().apply(context, "refused" if order == "loan" else order)
 
+
+class Raising(Shop):
+    def apply(self, context: ApplyContext, order: str) -> int:
+        return 1 // 0 if order == "loan" else super().apply(context, order)
+
+
+class Shops(Fleet):
     async def order(self, *orders: str) -> list[int]:
         """Returns their indexes."""
         node = self.nodes[await self.leader()]
         return [(await node.propose(each)).index for each in orders]
 
     async def crash_into(self, program, *names: str) -> None:
-        for name in names:
-            self.programs[name] = program
-            await self.restart(name, hand_over=False)
+        """All these nodes are down at once."""
+        await self.stop(*names, hand_over=False)
+        self.programs |= dict.fromkeys(names, program)
+        await self.start(*names)
 
     async def findings(self) -> dict[str, str]:
-        await self.leader()
         await pass_time(7)  # The members' reports have arrived by then.
-        found = self.nodes[await self.leader()]._started.server.health.findings()
-        return {each.name: each.message for each in found if each.cause == "replay-differs"}
+        [leader] = [each._started.server for each in self.nodes.values() if each.status.role == "leader"]
+        return dict(sorted((e.name, e.message) for e in leader.health.findings() if e.cause == "replay-differs"))
+
+    async def dismiss(self) -> list[str]:
+        async with self.client() as client:
+            return sorted((await client.ask(DismissFindings())).changed_results)
+
+    async def keep(self, name: str) -> None:
+        async with self.client() as client:
+            await client.ask(KeepState(name))
+
+    async def serves_nothing(self, name: str, *, others_serve: bool = False) -> None:
+        """Call this right after the start, so that a read could slip in before the comparison."""
+        node = self.nodes[name]
+        proposing = asyncio.create_task(node.propose("free", id="during", timeout_s=5))
+        for consistency in ("stale", "linearizable"):
+            with pytest.raises(NoLeader, match=r"replay differs|its state differs|cannot be applied"):
+                await node.read(lambda *view: None, consistency=consistency, timeout_s=5)
+        assert not node.status.ready
+        await asyncio.wait([proposing])
+        assert proposing.exception() is None if others_serve else isinstance(proposing.exception(), Busy | NoLeader)
 
     def snapshot_index(self, name: str = "n1") -> int:
         return self.nodes[name]._started.server.raft.stored_snapshot_index

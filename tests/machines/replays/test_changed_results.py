@@ -1,77 +1,149 @@
-"""A replay that gives other results than the first ones is a finding, and the node goes on."""
+"""A node whose replay differs serves nothing, and each remedy that it prints ends in a cluster that works."""
 
+import asyncio
+import io
 import json
 import sys
 
 import pytest
 from structlog.testing import capture_logs
 
-from fencepost import ProposalRejected, SqliteMachine
-from fencepost.api.machine import DismissFindings
+from fencepost import Busy, FencepostError, ProposalRejected, SqliteMachine, WrongState
 
 from ...embedded.upgrades import cli
 from ...processes import run_process
 from ...waiting import eventually_async
-from ..disk.support import simulated
-from .support import Dearer, Shop, Shops
+from ..disk.support import pass_time, simulated
+from .support import Dearer, Raising, Shop, Shops, Stricter
 
 pytestmark = pytest.mark.slow
 
+CHANGES = pytest.mark.parametrize(
+    ("release", "on_error", "change", "accepted"),
+    [
+        (Dearer, "stop", "has another result", [0, 3, 3, 3]),
+        (Dearer, "abandon", "has another result", [0, 3, 3, 3]),
+        (Stricter, "stop", "was applied, and is now rejected", [0, 2, 2]),
+        (Raising, "abandon", "was applied, and now raises", [0, 2, 2]),
+    ],
+)
 
-async def dismiss(fleet):
-    async with fleet.client() as client:
-        return sorted((await client.ask(DismissFindings())).changed_results)
 
-
+@CHANGES
+@pytest.mark.parametrize("nodes", [1, 3])
+@pytest.mark.parametrize("accepts", [False, True])
 @simulated
-async def test_the_finding_names_the_first_entry_and_the_earlier_release_ends_it():
-    async with Shops(Shop, Shop, Shop) as fleet:
-        follower = await fleet.follower()
-        _, first, _ = await fleet.order("free", "tea", "tea")
-        await fleet.lines(follower)
-        with capture_logs() as logs:
-            await fleet.crash_into(Dearer, follower)
-            message = f"{follower} has replayed its log with other results; first, entry {first} has another result"
-            assert await fleet.findings() == {follower: message}
-        assert [each["index"] for each in logs if each["event"] == "replay_differs"] == [first]
-        assert await fleet.lines(follower) == [0, 3, 3]
-        await fleet.deploy(Dearer, follower)  # A snapshot at this stop would make the change final.
-        assert await fleet.findings() == {follower: message}
-        await fleet.deploy(Shop, follower)
-        assert await fleet.lines(follower) == [0, 2, 2]
-        assert await fleet.findings() == {}
-
-
-@simulated
-async def test_the_finding_outlasts_a_snapshot_and_restarts_until_it_is_dismissed():
-    async with Shops(Shop) as fleet:
-        await fleet.order("tea")
-        await fleet.crash_into(Dearer, "n1")
-        await fleet.order("tea")
-        await fleet.nodes["n1"].snapshot()
+async def test_nothing_is_served_until_the_operator_has_chosen(nodes, accepts, release, on_error, change, accepted):
+    async with Shops(*[Shop] * nodes, on_error=on_error) as fleet:
+        _, loan, _ = await fleet.order("free", "loan", "tea")
+        for name in fleet.names:
+            await fleet.lines(name)
+        for _ in range(2):  # A planned stop does not make the change final.
+            await fleet.crash_into(release, *fleet.names)
+            for name in fleet.names:
+                await fleet.serves_nothing(name)
+            with pytest.raises(FencepostError):
+                await asyncio.wait_for(fleet.nodes["n1"].backup(io.BytesIO()), 100)
+            message = f"has replayed its log with other results; first, entry {loan} {change}"
+            assert await fleet.findings() == {name: f"{name} {message}" for name in fleet.names}
+            await fleet.stop(*fleet.names)
+        await fleet.crash_into(release if accepts else Shop, *fleet.names)
+        if accepts:
+            assert list(await fleet.findings()) == await fleet.dismiss() == list(fleet.names)
         await fleet.order("tea")
         for _ in range(2):
-            await fleet.crash_into(Dearer, "n1")
-            assert list(await fleet.findings()) == ["n1"]
-        assert await dismiss(fleet) == ["n1"]
-        assert await fleet.findings() == {}
-        await fleet.crash_into(Dearer, "n1")
-        assert await fleet.findings() == {}
+            for name in fleet.names:
+                assert await fleet.lines(name) == (accepted if accepts else [0, 2, 2, 2])
+            assert await fleet.findings() == {}
+            await fleet.crash_into(release if accepts else Shop, *fleet.names)
 
 
+@CHANGES
+@pytest.mark.parametrize("remedy", ["earlier release", "keep"])
 @simulated
-async def test_a_dismissal_ends_only_what_had_been_found():
+async def test_the_others_go_on_without_one_such_node(remedy, release, on_error, change, accepted):
+    async with Shops(Shop, Shop, Shop, on_error=on_error) as fleet:
+        name = await fleet.leader()
+        _, loan, _ = await fleet.order("free", "loan", "tea")
+        with capture_logs() as logs:
+            await fleet.crash_into(release, name)
+            await fleet.serves_nothing(name, others_serve=True)
+        assert [each["index"] for each in logs if each["event"] == "replay_differs"] == [loan]
+        await fleet.order("free")
+        with pytest.raises(WrongState, match=f"differs on {name}, but not on") as refusal:
+            await fleet.findings() and await fleet.dismiss()
+        if remedy == "keep":
+            await fleet.keep(refusal.value.next_step.split("fencepost machine keep ")[1])
+        else:
+            await fleet.deploy(Shop, name)
+        for _ in range(2):
+            await fleet.order("free")
+            assert await fleet.findings() == {}
+            for each in fleet.names:
+                assert [fee for fee in await fleet.lines(each) if fee] == [2, 2]
+            await fleet.restart(name, hand_over=False)
+
+
+@pytest.mark.parametrize("release", [Shop, Dearer])
+@simulated
+async def test_a_member_that_was_absent_gets_what_the_operator_has_accepted(release):
     async with Shops(Shop, Shop, Shop) as fleet:
         await fleet.order("tea")
         await fleet.findings()
         await fleet.stop("n3", hand_over=False)
         await fleet.crash_into(Dearer, "n1", "n2")
-        assert sorted(await fleet.findings()) == await dismiss(fleet) == ["n1", "n2"]
+        assert sorted(await fleet.findings()) == await fleet.dismiss() == ["n1", "n2"]
+        await fleet.crash_into(release, "n3")
         assert await fleet.findings() == {}
-        await fleet.crash_into(Dearer, "n1", "n3")
-        assert list(await fleet.findings()) == ["n3"]
-        assert await dismiss(fleet) == ["n3"]
-        assert await fleet.findings() == {}
+        assert [await fleet.lines(name) for name in fleet.names] == [[3]] * 3
+
+
+@simulated
+async def test_an_acceptance_does_not_cover_the_next_release():
+    async with Shops(Shop) as fleet:
+        await fleet.order("tea")
+        for release in (Dearer, Shop):
+            await fleet.crash_into(release, "n1")
+            await fleet.serves_nothing("n1")
+            assert list(await fleet.findings()) == await fleet.dismiss() == ["n1"]
+            assert await fleet.lines("n1") == [release.fee]
+
+
+@simulated
+async def test_each_entry_that_raises_is_accepted_by_itself():
+    async with Shops(Shop, on_error="abandon") as fleet:
+        loans = await fleet.order("loan", "tea", "loan")
+        await fleet.crash_into(Raising, "n1")
+        for index in loans[::2]:
+            assert f"entry {index} " in (await fleet.findings())["n1"]
+            await fleet.dismiss()
+        assert await fleet.lines("n1") == [2]
+
+
+@simulated
+async def test_no_read_slips_into_a_long_replay_and_it_needs_no_quorum():
+    async with Shops(Shop, Shop, Shop) as fleet:
+        await fleet.order(*["free"] * 1100, "tea")
+        await fleet.lines("n1")
+        await fleet.stop("n2", "n3", hand_over=False)
+        await fleet.crash_into(Dearer, "n1")
+        await fleet.serves_nothing("n1")
+        await fleet.crash_into(Shop, "n1")
+        assert await fleet.nodes["n1"].read(lambda: len(fleet.machines["n1"].lines), consistency="stale") == 1101
+
+
+async def test_no_proposal_slips_into_a_long_replay():
+    class Slow(Dearer):
+        def apply(self, context, order: str) -> int:
+            sum(range(50_000))
+            return super().apply(context, order)
+
+    async with Shops(Shop) as fleet:
+        await asyncio.gather(*(fleet.nodes["n1"].propose("free") for _ in range(2000)))
+        await fleet.order("tea")
+        await fleet.crash_into(Slow, "n1")
+        with pytest.raises(Busy):
+            await fleet.nodes["n1"].propose("tea", timeout_s=3)
 
 
 @simulated
@@ -95,43 +167,80 @@ async def test_the_same_program_causes_no_finding():
         assert await fleet.findings() == {}
 
 
-def store(*, refuses: bool):
-    def apply(db, context, order: str) -> int:
-        if refuses and order == "doubtful":
-            raise ProposalRejected("no")
-        return db.execute("INSERT INTO orders VALUES (?)", (order,)).lastrowid
+def store(*, suffix="", doubtful="applied", compare=True):
+    """With another ``suffix``, it writes other rows and returns the same, as it might with a newer SQLite."""
 
-    return apply
+    def apply(db, context, order: str) -> None:
+        if order == "doubtful" and doubtful != "applied":
+            raise ProposalRejected("no") if doubtful == "rejected" else KeyError
+        db.execute("INSERT INTO orders VALUES (?)", (order + suffix,))
+
+    schema = "CREATE TABLE orders (a)"
+    return lambda path: SqliteMachine(path, schema=schema, apply=apply, compare=compare, apply_on="all")
 
 
-@pytest.mark.parametrize("compare", [True, False])
+async def rebuild(fleet, program, *names):
+    await fleet.stop(*names)
+    for each in [each for name in names for each in fleet.folder.glob(f"{name}.state*")]:
+        each.unlink()
+    await fleet.crash_into(program, *names)
+
+
+async def rows(fleet):
+    found = [await each.read(lambda db: db.execute("SELECT a FROM orders").fetchall()) for each in fleet.nodes.values()]
+    assert all(each == found[0] for each in found)
+    return [each for (each,) in found[0]]
+
+
+@pytest.mark.parametrize(
+    ("logic", "accepted"),
+    [
+        ({"suffix": "!"}, ["tea!", "doubtful!", "tea!"]),
+        ({"doubtful": "rejected"}, ["tea", "tea"]),
+        ({"doubtful": "rejected", "compare": False}, ["tea", "tea"]),
+        ({"doubtful": "raises"}, ["tea", "tea"]),
+    ],
+)
+@pytest.mark.parametrize("nodes", [1, 3])
+@pytest.mark.parametrize("accepts", [False, True])
 @simulated
-async def test_an_only_node_that_rebuilds_its_file_reports_a_rejection_that_is_now_applied(compare):
-    def release(**logic):
-        return lambda path: SqliteMachine(
-            path, schema="CREATE TABLE orders (a)", apply=store(**logic), compare=compare, apply_on="all"
-        )
-
-    async def rebuild(program):
-        await fleet.stop("n1")
-        for each in fleet.folder.glob("n1.state*"):
-            each.unlink()
-        await fleet.deploy(program, "n1")
-
-    async with Shops(release(refuses=True), on_disk=True) as fleet:
-        [index] = await fleet.order("tea")
-        with pytest.raises(ProposalRejected):
-            await fleet.order("doubtful")
-        await fleet.order("tea")
-        await fleet.deploy(release(refuses=False), "n1")
+async def test_files_that_are_rebuilt_with_other_rows_are_not_served(accepts, nodes, logic, accepted):
+    first, second = store(compare=logic.get("compare", True)), store(**logic)
+    async with Shops(*[first] * nodes, on_disk=True) as fleet:
+        await fleet.order("tea", "doubtful")
+        await rows(fleet)
+        await fleet.deploy(second, *fleet.names)
         assert await fleet.findings() == {}
-        await rebuild(release(refuses=False))
+        await rebuild(fleet, second, *fleet.names)
         for _ in range(2):
-            assert f"entry {index + 1} was rejected, and is now applied" in (await fleet.findings())["n1"]
-            await fleet.restart("n1")
-        await rebuild(release(refuses=True))
+            for name in fleet.names:
+                await fleet.serves_nothing(name)
+            assert list(await fleet.findings()) == list(fleet.names)
+            await fleet.crash_into(second, *fleet.names)
+        if accepts:
+            assert list(await fleet.findings()) == await fleet.dismiss()
+        else:
+            await rebuild(fleet, first, *fleet.names)
+        await fleet.order("tea")
+        for _ in range(2):
+            assert await rows(fleet) == (accepted if accepts else ["tea", "doubtful", "tea"])
+            assert await fleet.findings() == {}
+            async with fleet.client() as client:
+                assert not (await client.status()).findings
+            await fleet.crash_into(second if accepts else first, *fleet.names)
+
+
+@pytest.mark.parametrize("logic", [{"suffix": "!"}, {"doubtful": "rejected"}, {"doubtful": "raises"}])
+@simulated
+async def test_a_rebuilt_file_with_sound_peers_is_replaced_by_a_copy(logic):
+    async with Shops(*[store()] * 3, on_disk=True) as fleet:
+        await fleet.order("tea", "doubtful")
+        await rows(fleet)
+        await rebuild(fleet, store(**logic), "n1")
+        query = lambda db: db.execute("SELECT a FROM orders").fetchall()  # noqa: E731
+        assert await fleet.nodes["n1"].read(query, consistency="stale") == [("tea",), ("doubtful",)]
+        await pass_time(1)
         assert await fleet.findings() == {}
-        assert await fleet.nodes["n1"].read(lambda db: db.execute("SELECT a FROM orders").fetchall()) == [("tea",)] * 2
 
 
 KILLED = """
@@ -139,35 +248,29 @@ import asyncio, json, os, sys
 from fencepost import Node, NodeSettings
 
 class Shop:
-    def apply(self, context, order: str) -> int: return 2
-    def snapshot(self): return []
-    def restore(self, chunks): pass
+    def apply(self, context, order: str) -> int: return 0 if order == "free" else 2
 
 async def main():
     async with Node(NodeSettings(**json.loads(sys.argv[1])), Shop()) as node:
+        await node.propose("free")
         print((await node.propose("tea")).index, flush=True)
-        await node._started.server.replays.catch_up()
         os.kill(os.getpid(), 9)
 
 asyncio.run(main())
 """
 
 
-async def test_after_a_kill_the_commands_show_the_finding_and_end_it(tmp_path):
+async def test_the_last_result_before_a_kill_counts_and_the_commands_show_it_and_accept_it(tmp_path):
     fleet = Shops(Dearer, folder=tmp_path)
     names = ("cluster_id", "node_id", "data_dir", "peer", "client")
     settings = json.dumps({name: str(getattr(fleet.settings_of("n1"), name)) for name in names})
-    index = int(run_process([sys.executable, "-c", KILLED, settings], text=False, exits=None).stdout)
+    index = int(run_process([sys.executable, "-c", KILLED, settings], text=False, exits=None).stdout.split()[-1])
     async with fleet:
-        await fleet.order("tea")
-        replays = fleet.nodes["n1"]._started.server.replays
-        await replays.catch_up()
+        await eventually_async(lambda: fleet.nodes["n1"].status.role == "leader")
         output = await cli(fleet, "check", "health", "--strict", exits=8)
         assert f"entry {index} has another result" in output
         assert "fencepost machine dismiss" in output
-        await cli(fleet, "check", "health")
-        assert f"entry {index} has another result" in await cli(fleet, "status")
         assert f"replay on n1: entry {index} has another result" in await cli(fleet, "machine", "status")
         assert f"dismissed replay on n1: entry {index}" in await cli(fleet, "machine", "dismiss")
-        await eventually_async(lambda: replays.difference is None)
+        assert await fleet.lines("n1") == [0, 3]
         await cli(fleet, "check", "health", "--strict")

@@ -89,11 +89,14 @@ def test_outcomes_differ_by_whether_they_took_effect(first, again, change):
 def run(disk, values, *, snapshot=0, instance="one", term=1):
     """Apply an entry for each value, and return the first that differs."""
     file = FirstResults(disk, PATH, instance, partial(change_between, codec=ANY))
-    file.open(snapshot, 0)
+    file.open(snapshot)
+    found = None
     for index, value in enumerate(values, snapshot + 1):
-        file.take([(index, term, applied(value))])
+        rows = [(index, term, applied(value))]
+        found = found or file.first_difference(rows)
+        file.record(rows)
     file.close()
-    return file.difference and file.difference.entry
+    return found and found.entry
 
 
 @pytest.mark.parametrize("block_bytes", [7, 1 << 20])

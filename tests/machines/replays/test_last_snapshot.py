@@ -1,7 +1,8 @@
-"""With ``snapshot_at_stop``, a machine in memory takes a snapshot at a planned stop."""
+"""With ``snapshot_at_stop``, a machine in memory starts from the snapshot of its planned stop."""
 
 import asyncio
 from contextlib import suppress
+from functools import partial
 from itertools import repeat
 
 import pytest
@@ -9,11 +10,12 @@ from structlog.testing import capture_logs
 
 from fencepost import FencepostError, Node, ProposalRejected
 
-from ...embedded.upgrades import Fleet
 from ..disk.support import pass_time, simulated
-from .support import Dearer, Shop, Shops
+from . import support
+from .support import Dearer, Shop
 
 pytestmark = pytest.mark.slow
+Shops = partial(support.Shops, snapshot_at_stop=True)
 
 
 @pytest.mark.parametrize("on_error", ["stop", "abandon"])
@@ -92,15 +94,6 @@ async def test_without_a_new_proposal_there_is_no_new_snapshot():
 
 
 @simulated
-async def test_by_default_the_log_is_replayed_and_changed_results_are_reported():
-    async with Fleet(Shop) as fleet:
-        await fleet.nodes["n1"].propose("tea")
-        await fleet.deploy(type("Careless", (Dearer,), {"restore": None}), "n1")
-        assert await fleet.lines("n1") == [3]
-        assert list(await Shops.findings(fleet)) == ["n1"]
-
-
-@simulated
 async def test_a_state_that_has_returned_to_the_initial_one_is_kept_too():
     async with Shops(Shop) as fleet:
         with pytest.raises(ProposalRejected):
@@ -131,14 +124,15 @@ async def test_after_a_snapshot_that_fails_the_log_is_replayed(snapshot):
         assert (await fleet.lines("n1"), fleet.snapshot_index()) == ([2], 0)
 
 
-async def test_a_snapshot_without_an_end_does_not_hold_up_the_stop(monkeypatch):
+@pytest.mark.parametrize("option", [True, False])
+async def test_a_snapshot_without_an_end_does_not_hold_up_the_stop(monkeypatch, option):
     monkeypatch.setattr("fencepost.embedded.last_snapshot.WRITE_S", 0.3)
 
     class Endless(Shop):
         def snapshot(self):
             return repeat(b".") if self.lines else super().snapshot()
 
-    async with Shops(Endless) as fleet:
+    async with Shops(Endless, snapshot_at_stop=option) as fleet:
         await fleet.order("tea")
         with capture_logs() as logs:
             await fleet.deploy(Shop, "n1")

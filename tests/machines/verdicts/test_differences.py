@@ -273,7 +273,7 @@ async def test_changed_logic_without_a_version_can_be_rolled_out_under_load():
 
 
 @simulated
-async def test_if_every_voter_differs_from_the_log_they_go_on_and_say_so():
+async def test_if_every_voter_differs_from_the_log_they_wait_for_the_operator():
     async with Stores(corrected, corrected, corrected) as fleet:
         await fleet.nodes["n1"].propose("tea")
         await pass_time(1)
@@ -281,8 +281,10 @@ async def test_if_every_voter_differs_from_the_log_they_go_on_and_say_so():
         for path in fleet.folder.glob("*.state*"):
             path.unlink()
         await fleet.deploy(fleet.release(doubling), *fleet.names)
+        with pytest.raises(NoLeader):
+            await fleet.stocks()
+        assert sorted((await fleet.ask(DismissFindings())).changed_results) == list(fleet.names)
         assert await fleet.stocks() == {"tea": 2}
-        assert "no voter has a state that matches the log" in (await fleet.findings())["split"]
 
 
 class Larger(msgspec.Struct):
