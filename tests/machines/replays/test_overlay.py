@@ -154,19 +154,24 @@ async def test_a_release_neither_adds_nor_drops_an_earlier_proposal_s_commands()
 @pytest.mark.parametrize("nodes", [1, 3])
 @simulated
 async def test_a_release_keeps_the_ids_beyond_the_limit_and_those_of_the_commands(nodes, snapshot_after):
-    outbox, sent = Outbox(), []
-    outbox.handlers("mail", guarantee="keyed")
+    sent, effects = [], []
 
-    @outbox.effect(resource="mail")
-    async def send(context, text: str) -> None:
-        sent.append(text)
+    def mail():
+        (outbox := Outbox()).handlers("mail", guarantee="keyed")
+
+        @outbox.effect(resource="mail")
+        async def send(context, text: str) -> None:
+            sent.append(text)
+
+        effects.append(send)
+        return outbox
 
     class First(Shop):
         def apply(self, context, order: str) -> int:
             if order == "loan":
                 raise ZeroDivisionError
-            send.enqueue(context, order, id=f"bill-{order}")
-            send.enqueue(context, f"thanks for {order}")
+            effects[0].enqueue(context, order, id=f"bill-{order}")
+            effects[0].enqueue(context, f"thanks for {order}")
             return super().apply(context, order)
 
     class Second(First):
@@ -175,16 +180,16 @@ async def test_a_release_keeps_the_ids_beyond_the_limit_and_those_of_the_command
         fee = 3
 
         def apply(self, context, order: str) -> int:
-            if len(self.lines) < len(orders):
-                send.enqueue(context, order, id=f"bill-{order}")
+            if context.index <= last:
+                effects[0].enqueue(context, order, id=f"bill-{order}")
                 enqueue_cancel(context, f"bill-{order}")
-                return Raising.apply(self, context, "loan") if order.endswith("7") else Shop.apply(self, context, order)
+                return Shop.apply(self, context, "refused" if order.endswith("7") else order)
             return super().apply(context, order)
 
     orders, options = [f"tea-{each}" for each in range(100)], {"retention": ProposalRetention(ids=3)}
-    async with Shops(*[First] * nodes, outbox=lambda: outbox, on_error="abandon", **options) as fleet:
+    async with Shops(*[First] * nodes, outbox=mail, on_error="abandon", **options) as fleet:
         for number, order in enumerate(orders):
-            await fleet.nodes["n1"].propose(order, id=order)
+            last = (await fleet.nodes["n1"].propose(order, id=order)).index
             for node in fleet.nodes.values() if number == snapshot_after else ():
                 await node.snapshot()
         await pass_time(5)
