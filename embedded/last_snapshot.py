@@ -18,7 +18,7 @@ from ..machines.hosts.memory.reuse import MachineUse
 from ..outbox.state.codec import Enqueued
 from ..raft.core.contents import Contents
 from ..raft.core.entry import Snapshot
-from ..raft.core.events import CompactLog
+from ..raft.core.events import CompactLog, SnapshotOnly
 from ..raft.core.snapshot import label_at
 from ..raft.node.observers import LoopObserver
 from ..raft.node.runner import BlockingRunner, run_on
@@ -69,6 +69,8 @@ class LastSnapshot(LoopObserver):
             server.loop.observe(self)
         elif found:
             self._file.remove()
+        if server.raft.stored_snapshot:  # It may be from an earlier release, so a new member must not begin without it.
+            server.loop.feed(SnapshotOnly(server.loop.now(), 1))
         if self._replaces_log:
             self._compact_if_due()
         server.last_steps.append(self._take)
@@ -132,9 +134,9 @@ class LastSnapshot(LoopObserver):
         base = self._server.raft.stored_snapshot
         stored = {each.name for each in Contents.of(self._server.snapshot_store.contents(base)).volumes} if base else ()
         ids = Contents([each for each in head.volumes if each.name not in stored], head.body)
-        look = host.has_shrunk(), outlines(self._machine), base.last_index if base else 0
+        look = sorted(host.cleared()), outlines(self._machine), base.last_index if base else 0
         stop = Stop(label.last_index, label.last_term, host.applier.program.build, outbox.placed, unplaced, *look)
-        chunks = self._checked(chunks, may_be_initial=host.apply_has_shrunk and not stop.has_shrunk)
+        chunks = self._checked(chunks, may_be_initial=host.apply_has_shrunk and not stop.cleared)
         try:
             await run_on(runner, lambda: self._file.write([msgspec.msgpack.encode(stop)], ids, chunks))
         finally:

@@ -72,6 +72,8 @@ class ReplayGuard:
         is_kept = is_as_left or origin.keeps_state
         after = await tool.restore_and_save(initial)
         works = after is not None and after.fingerprint != found.fingerprint
+        if after and not works and found.differs_in_order(initial):
+            return
         # Another release may have another initial state, and then needs the fields that it has added.
         if after and works and (is_kept or is_same_build or not await tool.has_lost_names(found, found, after)):
             _LOG.warning("state_machine_reset", machine=name, reason="it has not started in its first initial state")

@@ -8,7 +8,7 @@ from ...base.logs import get_logger
 from ...outbox.health.facts import ChangedResult
 from ...outbox.health.machine import EXPLAIN_REPLAY
 from ...raft.core.entry import Entry, EntryKind, Snapshot
-from ...raft.core.events import KnownCommitted
+from ...raft.core.events import KnownCommitted, SnapshotOnly
 from ...raft.node.apply.verdicts import Dismiss, Verdict
 from ...raft.node.loop import RaftLoop
 from ...raft.node.observers import LoopObserver
@@ -85,7 +85,13 @@ class ReplayWatch(LoopObserver):
         found = self._file.first_difference([(e.index, e.term, result) for e, result in zip(own, results, strict=True)])
         if (overlay := self._overlay) and entries and entries[0].index <= overlay.stop.index:
             self._before_stop = self._before_stop or found
-            found = self._before_stop if entries[-1].index == overlay.stop.index and not overlay.is_kept else None
+            if entries[-1].index < overlay.stop.index:
+                return
+            found = None if overlay.is_kept else self._before_stop
+            if overlay.is_kept and (self._before_stop or overlay.is_restored):
+                # Another member would replay these entries with the new logic. If no result differs, the release may
+                # only have another format. A member that merely lags is then spared it, since it may not read it yet.
+                self._loop.feed(SnapshotOnly(self._loop.now(), overlay.stop.index if self._before_stop else 1))
         if found:
             self.differs(found.entry, found.change)
 

@@ -206,6 +206,13 @@ class SnapshotFloor(NamedTuple):
     size_bytes: int
 
 
+class SnapshotOnly(NamedTuple):
+    """Applying the entries up to ``index`` may not give this node's state. A follower that lacks one gets a snapshot."""
+
+    now: int
+    index: int  # type: ignore[assignment]  # shadows tuple.index
+
+
 class CompactLog(NamedTuple):
     """Compact the log up to ``index``, even if that leaves fewer entries than the options retain.
 
@@ -285,6 +292,7 @@ Event = (
     | Spare
     | HistoryChanged
     | SnapshotFloor
+    | SnapshotOnly
     | CompactLog
     | ChunkUnavailable
     | EntriesRead

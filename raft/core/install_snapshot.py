@@ -26,7 +26,7 @@ from .state import RaftState
 def send_snapshot(state: RaftState, peer: str, progress: Progress) -> None:
     """Start sending a whole snapshot that covers all compacted entries."""
     snapshot = state.stored_snapshot
-    if snapshot is None or snapshot.last_index < state.log.previous_index:
+    if state.stored_snapshot_index < state.log.previous_index:
         raise AssertionError(f"entries up to {state.log.previous_index} are gone, the newest snapshot is {snapshot}")
     if whole := _begin_transfer(state, progress, state.snapshot_only_index):
         kept = max(state.options.catch_up_bytes, 2 * whole.size_bytes)

@@ -191,6 +191,8 @@ class RaftState:
         """Roughly the bytes of all entries that this process has applied."""
         self.snapshot_floor = (0, 0)
         """See :class:`.events.SnapshotFloor`. The node raises it while snapshots are expensive."""
+        self.withheld_index = 0
+        """See :class:`.events.SnapshotOnly`."""
         self.applied_bytes = 0
         """Payload bytes applied since the newest snapshot."""
         if older is not None:
@@ -256,7 +258,7 @@ class RaftState:
     @property
     def snapshot_only_index(self) -> int:
         """A follower can get the entries up to this index only as a snapshot."""
-        return max(self.log.previous_index, self.recovery_index)
+        return max(self.log.previous_index, self.recovery_index, self.withheld_index)
 
     @property
     def lacks_state(self) -> bool:

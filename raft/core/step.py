@@ -35,6 +35,7 @@ from .events import (
     Role,
     SnapshotFloor,
     SnapshotNotTaken,
+    SnapshotOnly,
     SnapshotReached,
     SnapshotReceived,
     SnapshotTaken,
@@ -169,6 +170,8 @@ class Raft(RaftState):
                 snapshot.ask_for_snapshot(self, again=event.again)
             case SnapshotFloor():
                 self.snapshot_floor = event.entries, event.size_bytes
+            case SnapshotOnly():
+                self.withheld_index = max(self.withheld_index, event.index)
             case StateWanted():
                 self.state_wanted_from = event.last_index
             case CompactLog():

@@ -180,6 +180,18 @@ async def test_a_machine_whose_snapshots_vary_needs_no_restore(run):
         assert await run(InMemory(padding=os.urandom(16))) == (500, "not_initial")
 
 
+async def test_an_initial_set_whose_order_varies_is_no_kept_state(run):
+    class Pool(InMemory):
+        """Each process has its own order of a set, which ``padding`` stands for."""
+
+        def restore(self, chunks):
+            self.cents = int(chunks[0])
+
+    await run(Pool(padding=b" a,b"), 500)
+    assert await run(Pool(padding=b" b,a"), -500) == (0,)
+    assert await run(Pool(padding=b" b,a")) == (0,)
+
+
 @pytest.mark.parametrize("spoil", [os.unlink, lambda path: path.write_bytes(b"damaged")])
 async def test_a_directory_without_a_record_is_reported(run, tmp_path, spoil):
     await run(InMemory(), 500)

@@ -36,8 +36,8 @@ def sizes(machine: object) -> dict[str, int]:
         return {}
 
 
-def has_shrunk(before: dict[str, int], after: dict[str, int]) -> bool:
-    return before != after and any(after.get(name, 0) < size for name, size in before.items())
+def shrunk(before: dict[str, int], after: dict[str, int]) -> list[str]:
+    return [] if before == after else [name for name, size in before.items() if after.get(name, 0) < size]
 
 
 def outlines(machine: object) -> dict[str, int]:

@@ -3,7 +3,9 @@
 import hashlib
 import inspect
 import os
+import re
 import tempfile
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -15,6 +17,7 @@ from ...applying.applier import own_bytes
 SMALL_BYTES = 1 << 20
 """A saved state up to this size stays in memory. A generator also runs for this many bytes in one turn of the loop."""
 _CHUNKS_IN_A_TURN = 1000
+_TOKEN = re.compile(rb"[\w.-]+|.", re.DOTALL)
 
 
 class Fingerprint(NamedTuple):
@@ -109,6 +112,13 @@ class SavedState(Capture):
         chunks = self.chunks()
         while part := _next_part(chunks):
             yield b"".join(part)
+
+    def differs_in_order(self, other: SavedState) -> bool:
+        """Whether both are small and have the same words, as the snapshots of one set in two processes do."""
+        if not self._size == other._size <= SMALL_BYTES:
+            return False
+        first, second = (Counter(_TOKEN.findall(b"".join(each.chunks()))) for each in (self, other))
+        return first == second
 
     def close(self) -> None:
         with suppress(OSError):  # Closing flushes, which fails on a full disk.

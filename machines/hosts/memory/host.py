@@ -17,7 +17,7 @@ from ...applying.batches import Batch, Job, reaches_point, run_batch
 from ...applying.snapshot_head import Position
 from ...applying.trials import Trial, Tried
 from ..interface import Answer, Clearance, Query, Site
-from .attributes import has_shrunk, sizes
+from .attributes import shrunk, sizes
 from .captures import SavedState
 from .overlay import NO_DIGEST, Overlay
 from .state import EmbeddedMachine, Prepared
@@ -46,15 +46,15 @@ class MemoryHost:
         self._settling: asyncio.Task[None] | None = None
         self._sizes: dict[str, int] = {}
         """The sizes of the machine's attributes after the last batch. Empty if a snapshot has replaced them since."""
-        self._has_shrunk = False
+        self._cleared: set[str] = set()
         self.apply_has_shrunk = False
         """Whether ``apply`` has made an attribute smaller. It may then have brought the initial state back."""
 
-    def has_shrunk(self) -> bool:
-        """Whether something other than this node has ever made one of the machine's attributes smaller."""
-        if self._sizes and not self._has_shrunk:
-            self._has_shrunk = has_shrunk(self._sizes, sizes(self._machine))
-        return self._has_shrunk
+    def cleared(self) -> set[str]:
+        """The attributes that something other than this node has ever made smaller."""
+        if self._sizes:
+            self._cleared.update(shrunk(self._sizes, sizes(self._machine)))
+        return self._cleared
 
     @property
     def snapshot_bytes(self) -> int:
@@ -127,7 +127,7 @@ class MemoryHost:
             if overlay.stop.index < job.entries[-1].index:
                 job = job._replace(entries=job.entries[: overlay.stop.index + 1 - first], ends_at_point=False)
         batch = Batch(job.entries[-1].index)
-        self.has_shrunk()
+        self.cleared()
         try:
             run_batch(applier, job, batch, apply, lambda scan: None, STRIDE_ENTRIES, isolates_migrations=False)
             if reaches_point(job, batch):
@@ -144,7 +144,7 @@ class MemoryHost:
             return
         if batch.results or self._sizes:
             before, self._sizes = self._sizes, sizes(self._machine)
-            self.apply_has_shrunk = self.apply_has_shrunk or has_shrunk(before, self._sizes)
+            self.apply_has_shrunk = self.apply_has_shrunk or bool(shrunk(before, self._sizes))
         done(batch)
 
     async def _settle(self, overlay: Overlay, done: Callable[[], None]) -> None:

@@ -6,8 +6,6 @@ replayed state, and the log stays, so a part that the snapshot leaves out stays 
 """
 
 import asyncio
-import re
-from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from typing import Any
@@ -25,15 +23,14 @@ from ...applying.applier import CannotApply
 from ...applying.dedupe import Ids
 from ...applying.snapshot_head import Head, read_head
 from ..interface import Site
-from .attributes import outlines
-from .captures import SMALL_BYTES, Capture, Fingerprint, SavedState
+from .attributes import outlines, sizes
+from .captures import Capture, Fingerprint, SavedState
 from .kept_files import KeptFile
 from .restoring import Restorer
 from .state import EmbeddedMachine
 
 NO_DIGEST = b"\x82"
 """The digest of a state that the snapshot may yet replace. Nodes compare only digests with the same first byte."""
-_TOKEN = re.compile(rb"[\w.-]+|.", re.DOTALL)
 
 _LOG = get_logger("fencepost.embedding")
 
@@ -47,8 +44,8 @@ class Stop(msgspec.Struct, frozen=True):
     placed: tuple[int, int]
     unplaced: list[Enqueued]
     """What the machine had enqueued after the position ``placed``. The log has a copy of all that came before."""
-    has_shrunk: bool
-    """Whether something other than ``apply`` had made an attribute smaller, as a program does that tidies up."""
+    cleared: list[str]
+    """The attributes that something other than ``apply`` had made smaller, as a program does that tidies up."""
     outlines: dict[str, int]
     base: int = 0
     """The index of the node's snapshot. The file lacks that one's volumes of ids, which may be very large."""
@@ -57,6 +54,8 @@ class Stop(msgspec.Struct, frozen=True):
 class Overlay:
     is_kept = False
     """Whether the state after ``stop.index`` is known to be the first one, whatever results the replay has given."""
+    is_restored = False
+    """Whether that took a restore."""
 
     def __init__(
         self, file: KeptFile, machine: Any, applier: EmbeddedMachine[Any, Any], stop: Stop, state: Fingerprint
@@ -108,6 +107,7 @@ class Overlay:
             doubt = self._left_out() if first is None else await self._restore(tool, first, initial)
             check()
         failure, self._failure, self.is_kept = self._failure, None, not doubt
+        self.is_restored = self.is_kept and not reproduces
         if self.is_kept:
             applier.take_ids(head, first_ids)
         elif failure is not None:
@@ -128,7 +128,8 @@ class Overlay:
 
     def _left_out(self) -> str:
         """With equal snapshots, an attribute that the replay has filled differently must be missing from both."""
-        first, now = self.stop.outlines, outlines(self._machine)
+        now = outlines(self._machine)
+        first = {name: each for name, each in self.stop.outlines.items() if name not in self.stop.cleared}
         names = [name for name in first if name in now and now[name] not in (first[name], self._at_start.get(name))]
         return f"it leaves out the attribute {names[0]}, which now has another value" if names else ""
 
@@ -136,10 +137,9 @@ class Overlay:
         """Restore ``first``. Otherwise leave the replayed state, and return why."""
         if initial is None or (replayed := await tool.save()) is None:
             return "the machine gives no snapshot"
-        if self.stop.has_shrunk and first.fingerprint.size < replayed.fingerprint.size:
-            return "the program had removed a part of the state outside of apply"
-        if self.stop.build == self._applier.program.build and _differ_in_order(first, replayed):
+        if self.stop.build == self._applier.program.build and first.differs_in_order(replayed):
             return "it differs from the replayed state only in its order"
+        cleared = self._look_at_cleared()
         # A restore that adds to the state, or does nothing, shows here. It has then done no harm yet.
         emptied = await tool.restore(initial)
         if emptied is None or emptied == replayed.fingerprint != initial.fingerprint:
@@ -148,6 +148,8 @@ class Overlay:
             raise self._refusal("restore replaces only a part of the state")
         elif (after := await tool.restore_and_save(first)) is None or after.fingerprint == emptied != self.state:
             doubt = "restore cannot read it"
+        elif self._look_at_cleared() != cleared:
+            doubt = "the program had removed a part of the state outside of apply"
         elif await tool.has_lost_names(initial, replayed, after):
             doubt = "after restore, the state lacks a name that this release starts with"
         else:
@@ -157,15 +159,13 @@ class Overlay:
             raise self._refusal(f"{doubt}, and has changed the replayed state")
         return doubt
 
+    def _look_at_cleared(self) -> list[tuple[int | None, ...]]:
+        """A restore changes this only if a cleared attribute is a part of the state, and not just a queue or cache."""
+        views = sizes(self._machine), outlines(self._machine)
+        return [tuple(view.get(name) for view in views) for name in self.stop.cleared]
+
     def _refusal(self, why: str) -> ConfigurationError:
         return ConfigurationError(
             f"{self._applier.name} cannot get back the state of its last stop: {why}",
             next_step=f"start the earlier release or a corrected one; or to rely on the log, delete {self.file.path}",
         )
-
-
-def _differ_in_order(one: SavedState, other: SavedState) -> bool:
-    if not one.fingerprint.size == other.fingerprint.size <= SMALL_BYTES:
-        return False
-    first, second = (Counter(_TOKEN.findall(b"".join(each.chunks()))) for each in (one, other))
-    return first == second

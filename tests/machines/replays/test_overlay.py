@@ -211,7 +211,7 @@ async def test_a_release_keeps_the_ids_beyond_the_limit_and_those_of_the_command
 def test_a_command_that_had_no_place_in_the_log_at_the_stop_is_not_dropped():
     shop, bill = Shop(), Enqueued(5, 0, 1, 0, "bill")
     applier = EmbeddedMachine(shop, MsgpackCodec(str), MsgpackCodec(int))
-    overlay = Overlay(None, shop, applier, Stop(9, 1, "", (4, 0), [bill], False, {}), None)
+    overlay = Overlay(None, shop, applier, Stop(9, 1, "", (4, 0), [bill], [], {}), None)
     data = encode_envelope(Envelope("", None, applier.commands.encode("tea")))
     overlay.apply(applier.apply, Entry(index=5, term=1, time_ns=0, kind=EntryKind.EMBEDDED, data=data))
     assert (shop.lines, applier.enqueued) == ([2], [bill])
@@ -239,6 +239,60 @@ async def test_a_subscriber_gets_what_was_applied_at_first():
         await fleet.deploy(Stricter, "n1")
         async with aclosing(fleet.nodes["n1"].entries()) as entries:
             assert (await anext(entries)).index == indexes[0]
+
+
+@pytest.mark.parametrize(("first", "second"), [(Shop, Dearer), (Shop, Raising), (Quiet, kind(Quiet, fee=3))])
+@pytest.mark.parametrize("has_snapshot", [False, True])
+@simulated
+async def test_a_new_member_gets_the_past_that_the_log_no_longer_gives(first, second, has_snapshot):
+    async with Shops(first) as fleet:
+        await fleet.order("loan")
+        await fleet.deploy(second, "n1")
+        await fleet.order("tea")
+        if has_snapshot:
+            await fleet.nodes["n1"].snapshot()
+            await fleet.restart("n1")
+        fleet.programs["new"] = second
+        await fleet.nodes["n1"].add_member("new", await fleet.start_new("new"), timeout_s=30)
+        assert await fleet.lines("new") == [2, second.fee]
+
+
+@simulated
+async def test_a_member_that_has_missed_proposals_of_the_earlier_release_gets_their_first_results():
+    async with Shops(Shop, Shop, Shop) as fleet:
+        await fleet.order("tea")
+        await fleet.stop("n3")
+        await fleet.order("tea")
+        await pass_time(1)
+        await fleet.deploy(Dearer, "n1", "n2")
+        fleet.programs["n3"] = Dearer
+        await fleet.start("n3")
+        await fleet.order("tea")
+        assert [await fleet.lines(name) for name in fleet.names] == [[2, 2, 3]] * 3
+
+
+class Announcing(Shop):
+    """The program takes the news away, which are no part of the state."""
+
+    def __init__(self):
+        super().__init__()
+        self.news = []
+
+    def apply(self, context, order: str) -> int:
+        self.news.append(order)
+        return super().apply(context, order)
+
+
+@pytest.mark.parametrize(
+    "change", [{"fee": 30}, {"apply": lambda self, context, order: Announcing.apply(self, context, order) + 1}]
+)
+@simulated
+async def test_a_queue_that_the_program_empties_does_not_cost_the_past(change):
+    async with Shops(Announcing) as fleet:
+        await fleet.order("tea")
+        fleet.machines["n1"].news.clear()
+        await fleet.deploy(kind(Announcing, **change), "n1")
+        assert await fleet.lines("n1") == [2]
 
 
 # -- careless programs ------------------------------------------------------------------------------
