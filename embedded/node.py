@@ -284,9 +284,9 @@ class Node[C, R]:
 
         With ``hand_over``, finish running effects and transfer leadership first; otherwise the other nodes wait for an
         election timeout. Plain handlers get the rest of their timeout, because the process could not exit before them,
-        and all other effects get ``drain_timeout_s``. The rest takes a few seconds at most, or up to 20 more for
-        the snapshot of a large state in memory. Pending calls fail with an
-        error that says whether they may have taken effect.
+        and all other effects get ``drain_timeout_s``. The rest takes a few seconds at most, or up to 20 more for the
+        snapshot of a large state in memory. Pending calls fail with an error that says whether they may have taken
+        effect.
         """
         self._patience.stop.set()
         async with self._starting:  # Wait for a start that is in progress to end.

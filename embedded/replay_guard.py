@@ -8,9 +8,11 @@ from contextlib import suppress
 from typing import Any
 
 import msgspec
+from msgspec.structs import replace
 
 from ..base.errors import ConfigurationError, StorageError
 from ..base.logs import get_logger
+from ..machines.hosts.memory.attributes import sizes
 from ..machines.hosts.memory.captures import SMALL_BYTES, Capture, Fingerprint, SavedState
 from ..machines.hosts.memory.kept_files import KeptFile
 from ..machines.hosts.memory.preparing import connections_in
@@ -34,6 +36,8 @@ class Origin(msgspec.Struct, frozen=True):
     build: str = ""
     keeps_state: bool = False
     """Whether the machine has been seen to keep its state between starts."""
+    sizes: dict[str, int] = {}
+    """Those of the machine's attributes in that state."""
 
 
 class ReplayGuard:
@@ -59,7 +63,8 @@ class ReplayGuard:
             return
         may_replay = log.window_start > 1 or any(e.kind == EntryKind.EMBEDDED for e in log.slice(1, log.last_index))
         if is_same or not may_replay:
-            await run_on(tool.runner, lambda: self._write(Origin(build), found))
+            own = Origin(build, sizes=sizes(self._machine))
+            await run_on(tool.runner, lambda: self._write(own, found))
         elif origin is None:
             _LOG.warning("state_machine_unverified", machine=self._adapter.name, next_step=_IF_KEPT)
         else:
@@ -74,16 +79,23 @@ class ReplayGuard:
         works = after is not None and after.fingerprint != found.fingerprint
         if after and not works and found.differs_in_order(initial):
             return
+        # A restore that only adds to the state leaves a collection larger than it was at first.
+        has_grown = any(size > origin.sizes.get(each, size) for each, size in sizes(self._machine).items())
+        if has_grown and (is_kept or is_same_build) and (after or found).fingerprint.size > initial.fingerprint.size:
+            works, is_kept = False, True
         # Another release may have another initial state, and then needs the fields that it has added.
-        if after and works and (is_kept or is_same_build or not await tool.has_lost_names(found, found, after)):
+        has_no_new_fields = is_kept or is_same_build or self._has_file()
+        if after and works and (has_no_new_fields or not await tool.has_lost_names(found, found, after)):
             _LOG.warning("state_machine_reset", machine=name, reason="it has not started in its first initial state")
             if is_as_left and not origin.keeps_state:
-                await run_on(tool.runner, lambda: self._write(Origin(origin.build, keeps_state=True), initial))
+                await run_on(tool.runner, lambda: self._write(replace(origin, keeps_state=True), initial))
             self._found = list(found.chunks()) if found.fingerprint.size <= SMALL_BYTES else None
             self._use.replace_initial(tool.keep(after))
             if self._found is not None and after.fingerprint.size <= SMALL_BYTES:
                 self._adapter.intercept = self._watch
-        elif not await tool.go_back(found) or (not works and (is_kept or (is_same_build and self._has_database()))):
+        elif not await tool.go_back(found) or (
+            not works and (is_kept or (is_same_build and connections_in(self._machine)))
+        ):
             raise ConfigurationError(
                 f"{name} does not start in its initial state, and restore does not reset it, so proposals would count "
                 "twice",
@@ -92,8 +104,11 @@ class ReplayGuard:
         else:
             _LOG.warning("state_machine_not_initial", machine=name, next_step=_IF_KEPT)
 
-    def _has_database(self) -> bool:
-        return bool(connections_in(self._machine))
+    def _has_file(self) -> bool:
+        """Whether the machine holds a connection to a database that outlasts the process."""
+        with suppress(Exception):  # The connection may be closed, or have any row factory.
+            return any(db.execute("PRAGMA database_list").fetchone()[2] for db in connections_in(self._machine))
+        return False
 
     def _watch(self, entry: Entry) -> bytes:
         """Undo the reset if no old proposal changes the machine. It may skip them by an index that no snapshot has."""

@@ -1,5 +1,6 @@
 """A machine that does not start in its initial state is reset or reported, and one that works is left alone."""
 
+import json
 import os
 import sqlite3
 from contextlib import closing
@@ -107,6 +108,17 @@ async def test_a_state_that_was_kept_is_reset_at_every_start_and_ids_keep_their_
     assert await run(type("NextRelease", (kind,), {})(db)) == (501, "reset")
 
 
+async def test_a_file_is_reset_after_a_crash_and_a_release_although_it_has_more_words_than_at_first(run, tmp_path):
+    def snapshot(self):
+        return [b"%d" % self.cents, b"paid" * bool(self.cents)]
+
+    methods = {"snapshot": snapshot, "restore": lambda self, chunks: Account.restore(self, chunks[:1])}
+    with closing(sqlite3.connect(tmp_path / "account.db", isolation_level=None)) as db:
+        await run(type("First", (Silent,), methods)(db), 500, crash=True)
+        methods["apply"] = lambda self, index, term, cents: Silent.apply(self, index, term, cents)
+        assert await run(type("Second", (Silent,), methods)(db)) == (500, "reset")
+
+
 async def test_a_machine_that_raises_for_an_old_command_is_reset(run, db):
     db.execute("CREATE TABLE account (cents CHECK (cents < 600))")
     db.execute("INSERT INTO account VALUES (0)")
@@ -142,6 +154,33 @@ async def test_a_state_that_cannot_be_reset_is_refused_and_emptying_it_helps(run
     assert kind(db).cents == 500
     db.execute("DROP TABLE account")
     assert await run(kind(db)) == (500,)
+
+
+@pytest.mark.parametrize("rest", [{}, {"count": 0}])
+async def test_a_state_that_restore_only_adds_to_is_refused_after_a_crash(run, rest):
+    saved = {}
+
+    class Merging:
+        def __init__(self):
+            self.values = rest | saved
+
+        cents = property(lambda self: self.values.get("cents", 0))
+
+        def apply(self, index: int, term: int, cents: int) -> None:
+            self.values |= {"cents": self.cents + cents} | dict.fromkeys(rest, index)
+            saved.update(self.values)
+
+        def snapshot(self):
+            return [json.dumps(self.values).encode()]
+
+        def restore(self, chunks):
+            self.values.update(json.loads(b"".join(chunks)))
+
+    await run(Merging(), 500, crash=True)
+    with pytest.raises(ConfigurationError, match="would count twice"):
+        await run(Merging())
+    saved.clear()
+    assert await run(Merging()) == (500,)
 
 
 async def test_an_initial_state_that_was_changed_on_purpose_counts_once_the_record_is_deleted(run, db, tmp_path):

@@ -31,7 +31,8 @@ def _attributes(machine: object) -> dict[str, Any]:
 def sizes(machine: object) -> dict[str, int]:
     """The length of each collection, and for each number whether it is not 0. The size of the state costs nothing."""
     try:
-        return {name: each != 0 if type(each) is int else len(each) for name, each in _attributes(machine).items()}
+        found = _attributes(machine).items()
+        return {name: int(each != 0) if type(each) is int else len(each) for name, each in found}
     except Exception:  # Another thread may add an attribute.
         return {}
 

@@ -128,6 +128,7 @@ class MemoryHost:
                 job = job._replace(entries=job.entries[: overlay.stop.index + 1 - first], ends_at_point=False)
         batch = Batch(job.entries[-1].index)
         self.cleared()
+        before = self._sizes or sizes(self._machine)
         try:
             run_batch(applier, job, batch, apply, lambda scan: None, STRIDE_ENTRIES, isolates_migrations=False)
             if reaches_point(job, batch):
@@ -143,7 +144,7 @@ class MemoryHost:
             self._settling = self._site.loop.event_loop.create_task(self._settle(overlay, partial(done, batch)))
             return
         if batch.results or self._sizes:
-            before, self._sizes = self._sizes, sizes(self._machine)
+            self._sizes = sizes(self._machine)
             self.apply_has_shrunk = self.apply_has_shrunk or bool(shrunk(before, self._sizes))
         done(batch)
 
