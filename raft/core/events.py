@@ -207,7 +207,7 @@ class SnapshotFloor(NamedTuple):
 
 
 class SnapshotOnly(NamedTuple):
-    """Applying the entries up to ``index`` may not give this node's state. A follower that lacks one gets a snapshot."""
+    """The entries up to ``index`` may no longer give this state. A follower that lacks one of them gets a snapshot."""
 
     now: int
     index: int  # type: ignore[assignment]  # shadows tuple.index
