@@ -33,6 +33,11 @@ class ApplyContext(msgspec.Struct, frozen=True, dict=True):
         enqueued: list[Enqueued] | None = self.__dict__.setdefault("enqueued", [])
         return enqueued
 
+    def _take_back(self, keep: int) -> None:
+        """Undo all but the first commands. A cancellation that is undone must not give the next command a new id."""
+        del (self._enqueued() or [])[keep:]
+        self.__dict__.pop("naming", None)
+
     def _close(self) -> Sequence[Enqueued]:
         own = self.__dict__
         enqueued, own["enqueued"] = own.get("enqueued") or (), None

@@ -249,7 +249,7 @@ class SqliteMachine[C, R](DiskStateMachine[C, R], Engine):
             except Exception as error:
                 if not _is_about_sql(error):
                     raise
-            del (context._enqueued() or [])[earlier:]
+            context._take_back(earlier)
         return self._migrate(context, *step)
 
     def _migrate(self, context: ApplyContext, step: _Step, fingerprint: bytes, *, keys_on: bool = False) -> None:

@@ -290,7 +290,7 @@ class Writer(Connection):
             self._read_ahead()
         self._control_within(f"ROLLBACK TO {savepoint.name}")
         self.row_sum = savepoint.written
-        del (self._context._enqueued() or [])[savepoint.enqueued :]
+        self._context._take_back(savepoint.enqueued)
         # A rollback leaves pragmas in force, so they stay in the recording.
         undone = self.recorded[savepoint.recorded :]
         self.recorded[savepoint.recorded :] = [each for each in undone if pragma_of(each[0])]

@@ -6,7 +6,7 @@ from contextlib import closing, suppress
 
 import pytest
 
-from fencepost import ApplyContext, ProposalRejected, enqueue_cancel
+from fencepost import ApplyContext, ProposalRejected, enqueue, enqueue_cancel
 from fencepost.machines.sqlite.recording import decode_script
 
 from .support import CONTEXT, add, batch, column, execute, migrate, opened, script, under, written
@@ -159,6 +159,26 @@ def test_a_rollback_spares_the_commands_of_an_earlier_migration_in_the_entry(mac
     enqueue_cancel(context, "earlier")
     machine.apply(context, steps("1; ROLLBACK", context))
     assert len(context._close()) == 1
+
+
+@pytest.mark.parametrize(
+    ("before", "undone", "expected"),
+    [("pay", "cancel pay", "a"), ("", "pay cancel pay", "a"), ("pay cancel", "pay cancel pay", "a~again-1")],
+)
+def test_a_cancellation_that_is_rolled_back_gives_no_command_a_new_id(machine, before, undone, expected):
+    context = ApplyContext(1, 1, 1)
+    calls = {"pay": lambda: enqueue(context, "bank", "pay", {}, id="a"), "cancel": lambda: enqueue_cancel(context, "a")}
+
+    def command(db):
+        for name in before.split():
+            calls[name]()
+        with suppress(KeyError), db:
+            for name in undone.split():
+                calls[name]()
+            raise KeyError
+        return calls["pay"]()
+
+    assert machine.apply(context, command) == expected
 
 
 @pytest.mark.parametrize("before", ["SELECT 1", "CREATE TABLE IF NOT EXISTS other (k)"])
