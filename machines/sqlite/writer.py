@@ -301,8 +301,6 @@ class Writer(Connection):
         try:
             self.own(SEEN + sql)
         except sqlite3.Error as error:
-            if code_of(error) == sqlite3.SQLITE_BUSY:
-                raise refused("a savepoint while a statement writes", "fetch the rows of RETURNING first") from None
             self.fail(error, "")
 
     def _finish(self) -> None:
@@ -328,6 +326,8 @@ class Writer(Connection):
     def fail(self, error: Exception, sql: str) -> NoReturn:
         if self.is_lent and not self.in_transaction:  # SQLite has rolled back the other proposals of the batch too.
             raise self._local_failure(error) from error
+        if self.is_lent and code_of(error) == sqlite3.SQLITE_BUSY:  # The batch has the lock, so no other program does.
+            raise refused("a savepoint while a statement writes", "fetch the rows of RETURNING first") from None
         if self.in_transaction and (fault := self._fault_of(getattr(error, "sqlite_errorcode", 0))):
             self.fault = sqlite3.DatabaseError(fault)
             raise self.fault from error

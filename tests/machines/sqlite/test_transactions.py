@@ -154,6 +154,19 @@ def test_a_block_that_cannot_be_committed_is_undone(machine):
     assert column(machine) == [3]
 
 
+def test_a_savepoint_that_sqlite_opens_while_a_statement_writes_stops_no_node(machine):
+    def command(db):
+        db.executescript("CREATE VIRTUAL TABLE texts USING fts4(body); INSERT INTO texts VALUES ('a')")
+        return db.execute("INSERT INTO t (k) VALUES (1), (2) RETURNING k"), db.execute(
+            "SELECT optimize(texts) FROM texts"
+        )
+
+    with pytest.raises(ProposalRejected, match="RETURNING"):
+        machine.apply(CONTEXT, command)
+    batch(machine, add(3))
+    assert column(machine) == [3]
+
+
 def test_a_rollback_spares_the_commands_of_an_earlier_migration_in_the_entry(machine):
     context = ApplyContext(1, 1, 1)
     enqueue_cancel(context, "earlier")
