@@ -94,6 +94,9 @@ class Transactions:
             self.open(Kind.REST)
         elif level.kind is Kind.BEGUN:
             self._end(level)
+        elif level.kind is Kind.BLOCK:
+            self._end(level)
+            self.open(Kind.BLOCK)
         else:
             self.renew(level)
 
