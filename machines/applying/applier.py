@@ -295,8 +295,7 @@ class ProposalApplier[C, R]:
             seen.add(envelope.operation_id)
         if (version := decode_version(entry.data)) is None:
             executed = self._execute(entry, envelope)
-            if self.enqueued:
-                self._tried[1].note(self.enqueued)
+            self._tried[1].note(self.enqueued)
             return executed
         if version != self.version + 1:
             return None
