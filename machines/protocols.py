@@ -46,7 +46,8 @@ class ApplyContext(msgspec.Struct, frozen=True, dict=True):
     def _default_id(self, number: int) -> str:
         """The id of a command that was given none. An ending sets ``origin``, so its repeats give the same ids."""
         if (proposal := self.__dict__.get("proposal")) and (naming := self._naming()):
-            return naming.derived(proposal.operation_id, proposal.command, number)
+            cluster_id, envelope = proposal
+            return naming.derived(cluster_id, envelope.operation_id, envelope.command, number)
         origin = self.__dict__.get("origin")
         return f"{origin}-{number}" if origin else default_id(self.index, self.time_ns, number)
 

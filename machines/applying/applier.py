@@ -134,6 +134,7 @@ class ProposalApplier[C, R]:
         self.commands, self._decode = commands, decoder_of(commands)
         self.program = Program(machine, commands, results, policy)
         self.results = results
+        self.cluster_id = ""
         self.ids = Ids()
         self.applied = 0
         """Number of commands applied to the application's machine."""
@@ -467,7 +468,7 @@ class ProposalApplier[C, R]:
                 if type(envelope) is Delivery:
                     context.__dict__["origin"] = envelope.origin
                 elif envelope.operation_id:
-                    context.__dict__["proposal"] = envelope
+                    context.__dict__["proposal"] = self.cluster_id, envelope
                 result = self._machine.apply(context, command)
                 if enqueued := context._close():
                     self._take(enqueued)

@@ -58,11 +58,11 @@ class Naming:
             if fate := _next_fate(each, self.get):
                 self._own[each.id] = fate
 
-    def derived(self, proposal_id: str, proposal: bytes, number: int) -> str:
-        """The default id of a proposal's command."""
+    def derived(self, cluster_id: str, proposal_id: str, proposal: bytes, number: int) -> str:
+        """The default id of a proposal's command. It differs between clusters, because they may share a provider."""
 
         def id_of(use: int) -> str:
-            hashed = hashlib.blake2b(f"{use}\n{proposal_id}\n".encode() + proposal, digest_size=16)
+            hashed = hashlib.blake2b(f"{use}\n{cluster_id}\n{proposal_id}\n".encode() + proposal, digest_size=16)
             return f"proposal-{hashed.hexdigest()}-{number}"
 
         return id_of(_first(lambda use: self.get(id_of(use)) is None))

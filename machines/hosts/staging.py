@@ -82,7 +82,7 @@ class Staging(LoopObserver):
     ) -> None:
         """Open the machine. ``opened`` completes once it is open, or the node has stopped."""
         self._loop, self._clearance, self._to_outbox = site.loop, clearance, to_outbox
-        self._shortage = site.directory.shortage
+        self._shortage, self.applier.cluster_id = site.directory.shortage, site.directory.cluster_id
         self.opened: asyncio.Future[None] = site.loop.event_loop.create_future()
         self.measures.counted_index = site.loop.raft.log.last_index
         site.loop.observe(self)

@@ -29,7 +29,7 @@ from .statements import (
     split,
 )
 from .statements import OWN_PREFIX as OWN_PREFIX
-from .transactions import Kind, Savepoint, Transactions
+from .transactions import Savepoint, Transactions
 
 ROW_TRIGGERS = f"{OWN_PREFIX}_rows_"
 """The prefix of the names of the triggers that hash written rows."""
@@ -242,7 +242,7 @@ class Connection(sqlite3.Connection):
         self._lent_transactions("db.close")
 
     def __enter__(self) -> Self:
-        self._lent_transactions("`with db:`").open(Kind.BLOCK)
+        self._lent_transactions("`with db:`").enter_block()
         return self
 
     def __exit__(self, kind: object, *error: object) -> Any:

@@ -75,7 +75,7 @@ class Transactions:
             raise sqlite3.OperationalError(f"syntax error, or more than one statement: {statement[:200]}")
         match found["verb"].upper():
             case "BEGIN":
-                self.open(Kind.BEGUN)
+                self._begin()
             case "COMMIT" | "END":
                 self.commit()
             case "ROLLBACK":
@@ -86,6 +86,18 @@ class Transactions:
                 self.close(self.named(name))
             case _:
                 self.undo(self.named(name))
+
+    def _begin(self) -> None:
+        if self.levels and self.levels[-1].kind is Kind.BLOCK:  # As in ``sqlite3``, the block ends this transaction.
+            self.commit()
+        else:
+            self.open(Kind.BEGUN)
+
+    def enter_block(self) -> None:
+        if self.levels and self.levels[-1].kind is Kind.BEGUN:  # As in ``sqlite3``, the block ends that transaction.
+            self.levels[-1].kind = Kind.BLOCK
+        else:
+            self.open(Kind.BLOCK)
 
     def commit(self) -> None:
         if (level := self._transaction()) is None:

@@ -168,7 +168,17 @@ def test_the_ids_of_later_uses_never_change():
     assert id_of_use("x" * 250, 1) == "x" * 32 + "~again-02e74ea5-5cdc-47d8-81ce-7c9bc4d18264"
     machine = paying()
     say(machine, 1, proposal("", 1, "order-1"))
-    assert [each.id for each in machine.enqueued] == ["proposal-a8bdbb9d4cb5268e44be05ab1f547bc1-0"]
+    assert [each.id for each in machine.enqueued] == ["proposal-4cc4c24830b0b0bb5524206142af4bdd-0"]
+
+
+@slow
+@simulated
+async def test_two_clusters_that_share_a_provider_give_the_same_proposal_other_ids():
+    ids = set()
+    for name in ("north", "south"):
+        async with (shop := Shop(True)).running(1, cluster_id=name):
+            ids.add((await shop.propose(Pay("ann"), id="order-1")).commands[0].operation_id)
+    assert len(ids) == 2
 
 
 class Paying(Counters):

@@ -50,6 +50,7 @@ def careless(db, context: ApplyContext, item: str) -> tuple[int, str]:
         raise ProposalRejected(note)
     if item == "unrecorded":
         sqlite3.Cursor(db).execute(f"{SEEN}UPDATE stock SET count = count + 100")  # An extension could write so.
+        db.has_extension = True
     if item.startswith("large"):
         db.executemany("INSERT INTO idle VALUES (?)", [[bytes(1 << 20)]] * int(item[5:]))
     if item == "long":
