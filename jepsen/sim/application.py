@@ -14,6 +14,7 @@ from ...raft.core.entry import Entry
 from .enqueuing import enqueue_steps
 from .registers import Registers
 
+CLUSTER_ID = "sim"
 IDS_KEPT = 4
 """How many proposal ids the embedded machine remembers. The number is small, so that ids expire during a run."""
 FOR_REGISTERS = b'["'

@@ -23,6 +23,7 @@ from ...sources.coordinator import Source
 from ...storage.directory.identity import DataDirectory
 from ...testing.virtual.clock import SimClock
 from ...testing.virtual.files.disk_workers import DiskWorker, LogWriter, SimRunner
+from .application import CLUSTER_ID as CLUSTER_ID
 from .application import Application
 from .effects import QueryableClient, ResourceClient, SimRuntime
 from .enqueuing import SimMachineResource
@@ -36,7 +37,6 @@ if TYPE_CHECKING:
     from .host import Host
     from .world import World
 
-CLUSTER_ID = "sim"
 DATA_DIRECTORY = "/data"
 POINT_ENTRIES = 32
 """The number of log entries between two comparisons of the nodes' state digests. It is small because simulated logs are

@@ -36,12 +36,11 @@ fencepost.add_tables(metadata := sqlalchemy.MetaData())
 produce_migrations(MigrationContext.configure(sqlalchemy.create_engine('sqlite://').connect()), metadata)
 """
 FLUSH = "_generate_actions execute execute_aggregate sort_key isdelete mappers dependencies"
-SAVEPOINTS = "_savepoint _savepoint_commit _savepoint_rollback _rollback"
 USES = [
     ("sqlalchemy.orm.unitofwork", FLUSH, SESSION),
     ("sqlalchemy.orm.session", "_connections", DATABASE),
     ("psycopg.connection", "lock", DATABASE),
-    ("django.db.backends.base.base", SAVEPOINTS, DJANGO),
+    ("django.db.backends.base.base", "_rollback", DJANGO),
     ("django.db.backends.sqlite3.base", "_start_transaction_under_autocommit convert_query", DJANGO),
     ("gunicorn.arbiter", "pid", START),
     ("gunicorn.app.base", "cfg", START),

@@ -10,7 +10,7 @@ from ....outbox.state.codec import Enqueued
 from ....raft.core.contents import Contents
 from ....raft.core.entry import Entry
 from ....raft.node.apply.cluster import ClusterMachine
-from ..application import FOR_REGISTERS, TEXT
+from ..application import CLUSTER_ID, FOR_REGISTERS, TEXT
 from ..registers import Registers
 from .rows import Row, Rows, decode_rows, encode_rows, enveloped
 
@@ -26,6 +26,7 @@ class DiskModel(Registers):
         self._state = Rows(ANY_VERSION)
         self.values = self._state.registers.values
         self.embedded = ProposalApplier[str, str](self._state, TEXT, TEXT)  # type: ignore[arg-type]  # Only applied to.
+        self.embedded.cluster_id = CLUSTER_ID
         self.to_outbox: Callable[[Sequence[Enqueued]], None] = lambda enqueued: None
         self.cluster = ClusterMachine()
         """The cluster's state at the same index, which says what rules are in force."""
