@@ -107,6 +107,13 @@ class Database:
                 self._checkpoint("PASSIVE")
             except StateDamaged:
                 files.mark_damaged(self._path)
+            else:
+                self._pass_on_edit()
+
+    def _pass_on_edit(self) -> None:
+        """Make the next start notice an edit that no batch has reported yet. A leader would otherwise trust it."""
+        if self.writer.compares and self._data_version not in (None, self._read_data_version()):
+            self._sums.delete()
 
     def close(self) -> None:
         with self._opened:
@@ -198,6 +205,7 @@ class Database:
         self._is_untidy |= erases and wal_bytes > 0
         if not self.is_idle:
             return False
+        self._pass_on_edit()
         is_loose = self.space.is_loose()
         if is_loose and wal_bytes <= TIDY_WAL_BYTES and self.space.give_back():
             self._is_untidy = True

@@ -20,8 +20,8 @@ def test_seed_repeats_its_run(seed):
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "seed",
-    [900547, 900596, 910074],
-    ids=["edited leader that is cut off", "two ties in a row", "losers of a tie outvote its winner"],
+    [900547, 900596, 910074, 2000231],
+    ids=["edited leader that is cut off", "two ties in a row", "losers of a tie outvote its winner", "idle edit"],
 )
 def test_seed_that_has_found_a_fault_passes(seed):
     assert problem_in(seed, History()) == ""

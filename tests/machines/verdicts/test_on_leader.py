@@ -3,10 +3,11 @@
 import asyncio
 import errno
 import itertools
+import shutil
 import sqlite3
 import uuid
 from collections import Counter
-from contextlib import aclosing
+from contextlib import aclosing, closing
 
 import pytest
 from structlog.testing import capture_logs
@@ -33,6 +34,7 @@ from fencepost.testing import StateMachineFaulty, check_state_machine
 from ...embedded.upgrades import cli
 from ...waiting import eventually_async
 from ..disk.support import pass_time, simulated
+from ..sqlite.support import batch, opened
 from .support import SCHEMA, Stores, add, corrected, stock
 
 pytestmark = pytest.mark.slow
@@ -448,6 +450,22 @@ async def test_a_restart_does_not_make_a_node_forget_an_edit():
         await fleet.nodes["n2"].read(stock)
         await fleet.nodes["n1"].transfer_leadership("n2")
         assert (await fleet.nodes["n2"].propose("milk", id="a")).result == 1
+
+
+@pytest.mark.parametrize("is_killed", [False, True])
+def test_an_edit_of_an_idle_file_is_noticed_after_a_restart(is_killed, tmp_path):
+    (folder := tmp_path / "running").mkdir()
+    with opened(folder / "db") as first:
+        batch(first, "INSERT INTO t VALUES (1, 1)")
+        first._notice_edit()
+        first._database.empty_wal()
+        with closing(sqlite3.connect(folder / "db")) as db, db:
+            db.execute("UPDATE t SET v = 2")
+        if is_killed:
+            first._tidy(erases=False)
+            folder = shutil.copytree(folder, tmp_path / "killed")
+    with opened(folder / "db") as second:
+        assert (second._notice_edit(), second._notice_edit()) == (True, False)
 
 
 @simulated
