@@ -41,7 +41,7 @@ ROWS = {
 Pairs = dict[str, tuple[str, str]]
 """Each feature with the system that has it, and the one that does not. In this order, the two run close together."""
 COSTS: Pairs = {
-    "1 % raising, one key": ("sqlite-raising", "sqlite"),
+    "1 % raising, one key": ("sqlite-raising-all", "sqlite-all"),
     "hashes, one key": ("sqlite-all", "sqlite-uncompared"),
     "hashes and votes, one key": ("sqlite-all", "sqlite-unchecked"),
     "hashes and votes, spread": ("sqlite-spread-all", "sqlite-spread-unchecked"),
