@@ -38,7 +38,7 @@ class KeptFile:
                             synced = size
                 disk.rename(temporary, self.path)
                 disk.sync_directory(self.path.parent)
-        except Exception:
+        except Exception:  # A part is the application's code, which may raise anything.
             with suppress(OSError, StorageError):
                 disk.unlink(temporary)
             raise

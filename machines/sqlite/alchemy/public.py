@@ -30,6 +30,7 @@ class _Decorator[S](Protocol):
     def __call__[**P, R](self, function: Callable[Concatenate[S, P], R], /) -> _Lending[P, R]: ...
 
 
+# A class and a sessionmaker are callable too, so the overloads overlap. The first one wins, as it does at run time.
 @overload
 def with_session[S: Session](function: type[S] | sessionmaker[S]) -> _Decorator[S]: ...  # type: ignore[overload-overlap]
 @overload

@@ -237,7 +237,10 @@ async def test_a_rebuilt_file_with_sound_peers_is_replaced_by_a_copy(logic):
         await fleet.order("tea", "doubtful")
         await rows(fleet)
         await rebuild(fleet, store(**logic), "n1")
-        query = lambda db: db.execute("SELECT a FROM orders").fetchall()  # noqa: E731
+
+        def query(db):
+            return db.execute("SELECT a FROM orders").fetchall()
+
         assert await fleet.nodes["n1"].read(query, consistency="stale") == [("tea",), ("doubtful",)]
         await pass_time(1)
         assert await fleet.findings() == {}

@@ -362,7 +362,7 @@ def test_an_error_that_a_library_has_wrapped_still_rejects_the_proposal(machine)
             try:
                 execute(db, CONTEXT, "INSERT INTO t (k) VALUES (1), (1)")
             except sqlite3.Error as error:
-                raise type(name, (KeyError,), {})(error)  # noqa: B904
+                raise type(name, (KeyError,), {})(error)  # noqa: B904 - peewee names no cause either
 
         return command
 

@@ -405,7 +405,10 @@ async def test_a_kept_trial_that_is_never_committed_leaves_nothing():
         asked = asyncio.ensure_future(fleet.nodes["n1"].propose("lost", timeout_s=1))
         await eventually_async(lambda: "lost" in RUNS)
         assert await fleet.nodes["n1"].read(stock, consistency="stale") == {"tea": 1}
+        writer = fleet.machines["n1"]._database.writer
+        assert writer.in_transaction
         await fleet.nodes["n1"].snapshot()
+        assert not writer.in_transaction  # It would hold the lock, and keep the file from shrinking.
         await asyncio.gather(asked, return_exceptions=True)
         await fleet.nodes["n2"].propose("milk", id="a")
         fleet.heal()
