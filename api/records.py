@@ -23,12 +23,18 @@ Name = Annotated[str, Meta(min_length=1, max_length=256)]
 
 
 class Append(Struct, array_like=True, frozen=True, gc=False):
-    """Records that are appended all or none. If `expected` is set, it must equal the log's last offset."""
+    """Records that are appended all or none.
+
+    `streams` names the stream of all records, or that of each. A number in `expected` must equal the log's last offset.
+    A map has the versions that streams must have. With `streams`, send a map even if it is empty: a node that does not
+    know streams then refuses the append, and does not store it without them.
+    """
 
     # The Raft log stores this struct, so its fields can never change.
     id: Name
     records: Annotated[list[bytes], Meta(min_length=1, max_length=APPEND_RECORDS_MAX)]
-    expected: Offset | None = None
+    expected: Offset | dict[Name, Offset] | None = None
+    streams: Name | list[Name] | None = None
 
 
 class AppendStatus(IntEnum):
@@ -43,11 +49,12 @@ class Appended(Struct, array_like=True, frozen=True, gc=False):
 
     `status` is 0 if the records were appended, 1 if an earlier call had appended them, 2 if `expected` did not match,
     and 3 if the id was used for other records. `offset` is that of the last record that was appended under the id. With
-    status 2, it is the log's last offset.
+    status 2, it is the log's last offset, or the version of `stream` if that is set.
     """
 
     status: AppendStatus
     offset: int
+    stream: str = ""
 
 
 class AppendResults(Struct):
@@ -64,16 +71,22 @@ class AppendRecords(Timed[AppendResults]):
 
 
 class StoredRecord(Struct, array_like=True, frozen=True, gc=False):
+    """The record's key is its offset, a dash, and `time_ns` XOR `salt` in hexadecimal digits."""
+
     offset: int
     time_ns: int
     data: bytes
+    salt: int = 0
+    stream: str = ""
+    version: int = 0
 
 
 class RecordPage(Struct):
-    """A page of records that begins at the offset `start`.
+    """A page of the records from `start` on. For a stream, `first`, `last` and `start` are versions and not offsets.
 
-    `first` and `last` are the log's first and last offsets. The page is empty if `start` is outside that range.
-    `previous_ns` is the time of the record before `start`, or 0 if that is not known.
+    `first` and `last` are the first and last records that are left. The page is empty if `start` is outside that range.
+    `previous_ns` is the time of the record before `start`, or 0 if that is not known. If `is_restored`, the cursor
+    awaits `cursor.confirm`, and the page is empty.
     """
 
     first: int
@@ -81,14 +94,18 @@ class RecordPage(Struct):
     start: int
     previous_ns: int
     records: list[StoredRecord]
+    incarnation: int = 0
+    is_restored: bool = False
 
 
 @method("records.read", READ)
 class ReadRecords(Timed[RecordPage]):
-    """Read a page of records from the offset `start`.
+    """Read a page of the records from `start` to `end`, which are offsets, or versions of `stream`.
 
-    Without `start`, the page begins after `cursor`, or else at the log's first record. If the caller has read to the
-    end of the log, the node waits up to `wait_s` for a new record. After that wait the page is short, and may be empty.
+    Without `start`, the range begins after `cursor`, or else at the first record that is left. It leaves out the
+    records before the time `since_ns`. With `backwards`, the page has the last records of the range, newest first.
+    If the caller has read to the end, the node waits up to `wait_s` for a new record. After that wait the page is
+    short, and may be empty.
     """
 
     start: Offset = 0
@@ -96,6 +113,10 @@ class ReadRecords(Timed[RecordPage]):
     limit: Annotated[int, Meta(ge=1)] = PAGE_RECORDS
     wait_s: Annotated[float, Meta(ge=0, le=WAIT_MAX_S)] = 0
     consistency: Consistency = Consistency.LINEARIZABLE
+    stream: str = ""
+    end: Offset = OFFSET_MAX
+    since_ns: Offset = 0
+    backwards: bool = False
 
 
 class LogInfo(Struct, frozen=True):
@@ -107,6 +128,8 @@ class LogInfo(Struct, frozen=True):
     """The size of the records' data."""
     cursors: dict[str, int]
     """For each cursor's name, the last offset that its consumer has handled."""
+    restored_cursors: list[str] = []
+    """The cursors that come from before a restore, and that nobody has confirmed yet."""
 
 
 @method("records.info", READ)
@@ -128,20 +151,35 @@ class TruncateRecords(Timed[Truncated]):
 
 
 class CursorSaved(Struct):
-    """`offset` is the cursor's new position, or null if the log lacks the record. `last` is the log's last offset."""
+    """`offset` is the cursor's new position, and `last` the log's last offset.
+
+    `offset` is null if the log lacks the record, or with `is_restored` if the cursor awaits `cursor.confirm`.
+    """
 
     offset: int | None
     last: int
+    is_restored: bool = False
 
 
 @method("cursor.save", SUBMIT, writes=True, while_halted=False)
 class SaveCursor(Timed[CursorSaved]):
-    """Move a cursor forward to `offset`, or with `rewind` also back. If `time_ns` is set, it must match the record."""
+    """Move a cursor forward to `offset`, or with `rewind` also back.
+
+    If `time_ns` is set, it must match the record. If `incarnation` is set, it must be the cluster's.
+    """
 
     name: Name
     offset: Offset
     time_ns: Offset = 0
     rewind: bool = False
+    incarnation: Offset = 0
+
+
+@method("cursor.confirm", SUBMIT, audited=True, writes=True, while_halted=False)
+class ConfirmCursor(Timed[CursorSaved]):
+    """Let a cursor be used again after a restore. In the reply, `offset` is null if there is no such cursor."""
+
+    name: Name
 
 
 @method("cursor.delete", SUBMIT, audited=True, writes=True, while_halted=False)

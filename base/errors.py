@@ -15,6 +15,7 @@ are stable; ``fencepost explain CODE`` describes each.
 from collections.abc import Sequence
 from enum import StrEnum
 from typing import Any, ClassVar
+lazy import shlex
 
 from .token import FencingToken
 
@@ -52,7 +53,7 @@ class FencepostError(Exception):
         super().__init__(message)
         self.message = message
         self.tried = tuple(tried)
-        self.next_step = next_step
+        self.next_step = next_step or self._next_step
         if outcome is not None:
             self.outcome = outcome
 
@@ -469,43 +470,58 @@ class NotFound(ClientError):
 
 
 class RecordsTruncated(NotFound):
-    """The record has been truncated. ``first`` is the first offset that the log still has."""
+    """The record has been truncated. ``first`` is the first offset that is left, or the stream's first version."""
 
     code = "RECORDS_TRUNCATED"
     first: int
 
     @classmethod
-    def _at(cls, offset: int, first: int) -> RecordsTruncated:
+    def _at(cls, start: int, first: int, stream: str = "") -> RecordsTruncated:
+        what, unit = (f"version {start} of stream {stream!r}", "version") if stream else (f"record {start}", "offset")
         error = cls(
-            f"record {offset} has been truncated; the first offset that is left is {first}",
-            next_step=f"go on from offset {first}, if you can do without the records before it",
+            f"{what} has been truncated; the first {unit} that is left is {first}",
+            next_step=f"go on from {unit} {first}, if you can do without the records before it",
         )
         error.first = first
         return error
 
 
 class OffsetConflict(ClientError):
-    """Nothing was appended, because the log's last offset is not the expected one. ``last`` is the actual offset."""
+    """Nothing was appended, because an expectation was not met.
+
+    ``last`` is the actual version of ``stream``. If that is None, it is the log's last offset.
+    """
 
     code = "OFFSET_CONFLICT"
     outcome = Outcome.REFUSED
     exit_code = 6
     last: int
+    stream: str | None
 
     @classmethod
-    def _at(cls, expected: int, last: int) -> OffsetConflict:
+    def _at(cls, expected: int, last: int, stream: str = "") -> OffsetConflict:
+        what = f"the version of stream {stream!r}" if stream else "the log's last offset"
         error = cls(
-            f"nothing was appended, because the log's last offset is {last}, and not {expected}",
+            f"nothing was appended, because {what} is {last}, and not {expected}",
             next_step="read the newer records, and decide again",
         )
-        error.last = last
+        error.last, error.stream = last, stream or None
         return error
 
 
-class LogRewound(ClientError):
-    """The log lacks a record that the caller has already read, for example after a restore.
+class LogFull(ClientError):
+    """Nothing was appended, because the disk has only the room left that a truncation needs."""
 
-    ``last`` is the log's last offset.
+    code = "LOG_FULL"
+    outcome = Outcome.REFUSED
+    exit_code = 6
+    _next_step = "truncate the log, or free space:  fencepost explain LOG_FULL"
+
+
+class LogRewound(ClientError):
+    """The log lacks a record that the caller has already read, or a restore has taken the caller's cursor back.
+
+    ``last`` is the log's last offset, or the version of the stream that was read.
     """
 
     code = "LOG_REWOUND"
@@ -514,9 +530,19 @@ class LogRewound(ClientError):
     last: int
 
     @classmethod
-    def _at(cls, offset: int, last: int) -> LogRewound:
-        what = f"ends at offset {last}, before {offset}" if offset > last else f"has another record at offset {offset}"
-        error = cls(f"the log {what}; it may have been restored", next_step=f"fencepost explain {cls.code}")
+    def _at(cls, passed: int, last: int, stream: str = "") -> LogRewound:
+        who, unit = (f"stream {stream!r}", "version") if stream else ("the log", "offset")
+        what = f"ends at {unit} {last}, before {passed}" if passed > last else f"has another record at {unit} {passed}"
+        error = cls(f"{who} {what}; it may have been restored", next_step=f"fencepost explain {cls.code}")
+        error.last = last
+        return error
+
+    @classmethod
+    def _of_cursor(cls, name: str, last: int) -> LogRewound:
+        error = cls(
+            f"cursor {name!r} is from before a restore, so its consumer may have handled records that are lost",
+            next_step=f"after fencepost explain {cls.code}:  fencepost cursor confirm {shlex.quote(name)}",
+        )
         error.last = last
         return error
 

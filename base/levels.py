@@ -94,5 +94,7 @@ FIRST_ENDING_LEVEL = 9
 """A full history keeps the command's first ending, so a history that shows no earlier ending has had none."""
 MACHINE_RULES_LEVEL = 9
 """The log may admit version 4 of the rules for ``apply``, and a ``SqliteMachine`` applies on the leader by default."""
+STREAMS_LEVEL = 9
+"""A ``Log`` rises to version 2, which has streams, and marks the cursors that a restore has taken back."""
 REDRIVE_IN_PLACE_LEVEL = 9
 """A dead letter that has blocked its lane keeps its lane position when it is redriven."""

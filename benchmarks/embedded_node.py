@@ -9,6 +9,7 @@ import itertools
 import json
 import logging
 import os
+import random
 import sqlite3
 import sys
 import threading
@@ -26,7 +27,7 @@ from fencepost.server.config.cluster_files import client_address
 
 VALUE = b"v" * 200
 KEY = "k" * 16
-SPREAD_KEYS = 100_000
+SPREAD_KEYS = STREAMS = 100_000
 BAD_KEY, BAD_EVERY = "bad", 100
 PUT = "INSERT INTO store VALUES (?, ?, 1) ON CONFLICT (key) DO UPDATE SET value = excluded.value, puts = puts + 1"
 
@@ -147,17 +148,18 @@ async def serve_shop(variants: list[str], settings: NodeSettings) -> None:
 
 
 async def serve_log(variants: list[str], settings: NodeSettings) -> None:
-    """The variants are "rising" or "random" ids, and appends through a "client"."""
+    """The variants are "rising" or "random" ids, "streams", and appends through a "client"."""
     # These are imported here, because `--beside` also runs this file with releases that have no Log.
     from fencepost import Log
     from fencepost.embedded.log.tables import records_from
 
     def write() -> Awaitable[int]:
         name = f"payment-{settings.node_id}-{next(writes)}" if "rising" in variants else None
-        return appender.append(VALUE, id=uuid.uuid4() if "random" in variants else name)
+        stream = f"account-{random.randrange(STREAMS)}" if "streams" in variants else None
+        return appender.append(VALUE, stream=stream, id=uuid.uuid4() if "random" in variants else name)
 
     def written(db: sqlite3.Connection) -> int:
-        return sum(record.data == VALUE for record in records_from(db, 1))
+        return sum(data == VALUE for _, _, data in records_from(db, 1))
 
     log, writes = Log(f"{settings.data_dir}.db"), itertools.count(1)
     async with Node(settings, log) as node, Client([settings.client]) as client:

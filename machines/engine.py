@@ -5,6 +5,7 @@ from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from typing import Any, NamedTuple
 
+from ..outbox.state.codec import PAYLOAD_BYTES_MAX
 from .hosts.disk.inbox import Inbox
 from .protocols import ApplyContext
 
@@ -17,6 +18,16 @@ class FileFacts(NamedTuple):
     size_bytes: int
     rewritten_at: int
     is_idle: bool
+
+
+class Room(NamedTuple):
+    """How many more bytes of proposals the machine's disk can take. Each measurement is a new object."""
+
+    proposal_bytes: int
+
+    @property
+    def is_full(self) -> bool:
+        return self.proposal_bytes < PAYLOAD_BYTES_MAX
 
 
 class Recorder(ABC):
@@ -46,6 +57,16 @@ class Engine(ABC):
     _on_leader: bool
     _by_default: bool
     """Whether the program leaves ``apply_on`` to its default."""
+    _is_ours = False
+    """Whether only fencepost's own code runs. Results then need not wait for the other nodes' votes."""
+    _version_level = 0
+    """The feature level that a cluster needs before the machine's version rises."""
+    _room: Room | None = None
+    """The latest measurement, if the machine keeps its disk from filling. Any thread may read it."""
+
+    def _takes_room(self, proposal: bytes) -> bool:
+        """Whether to refuse this proposal if the disk is nearly full."""
+        return False
 
     @abstractmethod
     def _written(self) -> int:

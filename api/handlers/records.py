@@ -11,7 +11,16 @@ from ...raft.node.calls import require_leader
 from ...raft.node.loop import RaftLoop
 from ...raft.node.observers import LoopObserver
 from ..method import Timed, serves
-from ..records import AppendRecords, DeleteCursor, GetLogInfo, ReadRecords, SaveCursor, TruncateRecords, is_stale
+from ..records import (
+    AppendRecords,
+    ConfirmCursor,
+    DeleteCursor,
+    GetLogInfo,
+    ReadRecords,
+    SaveCursor,
+    TruncateRecords,
+    is_stale,
+)
 
 CALLS_MAX = 8192
 """The most calls that may wait at once. Each reader that follows the log and has caught up uses one call."""
@@ -50,6 +59,10 @@ class RecordCalls(LoopObserver):
 
     @serves(SaveCursor)
     def save_cursor(self, request: SaveCursor, reply: Reply[Any]) -> None:
+        self._begin(request, reply)
+
+    @serves(ConfirmCursor)
+    def confirm_cursor(self, request: ConfirmCursor, reply: Reply[Any]) -> None:
         self._begin(request, reply)
 
     @serves(DeleteCursor)

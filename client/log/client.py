@@ -1,6 +1,7 @@
 """``LogClient``: appending, reading, following, cursors and truncation."""
 
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Mapping, Sequence
+from datetime import datetime
 from typing import Any
 from uuid import UUID
 
@@ -10,6 +11,7 @@ from ...api.records import (
     APPEND_RECORDS_MAX,
     OFFSET_MAX,
     AppendStatus,
+    ConfirmCursor,
     DeleteCursor,
     GetLogInfo,
     LogInfo,
@@ -17,16 +19,20 @@ from ...api.records import (
     SaveCursor,
     TruncateRecords,
 )
-from ...base.errors import CommandInvalid, ConfigurationError, LogRewound, OffsetConflict, OperationIdReused
+from ...base.errors import CommandInvalid, ConfigurationError, LogRewound, NotFound, OffsetConflict, OperationIdReused
 from ...base.names import check_name
-from ...base.times import Duration, seconds
+from ...base.times import Duration, moment_ns, seconds
 from ...outbox.state.codec import OPERATION_ID_BYTES_MAX
 from ...raft.reports import Consistency
 from ..command import id_text
-from .reading import Range, Record, Tail, decoded
-from .sending import Sender
+from .reading import Range, Record, Tail, ask_for_page, decoded
+from .sending import Sender, unmet
 
 _STORED = AppendStatus.APPENDED, AppendStatus.REPLAYED
+_NAME_BYTES = 12
+"""The most bytes that msgpack adds to a stream's name, with an expected version."""
+_NAMES_BYTES = 4096
+"""So many bytes of the streams' names do not count towards the size of an append."""
 
 
 class _Bytes:
@@ -58,34 +64,46 @@ class LogClient[T]:
             raise ConfigurationError("a log has both a type of record and a codec", next_step="give one of them")
         own: Codec[Any] = _BYTES if record_type is bytes else MsgpackCodec(record_type)
         self._sender, self._codec = sender, own if codec is None else codec
+        self._read_in = sender.read_in
 
     async def append(
-        self, *records: T, id: str | UUID | None = None, expected: int | None = None, timeout_s: Duration | None = None
+        self,
+        *records: T,
+        stream: str | Sequence[str] | None = None,
+        id: str | UUID | None = None,
+        expected: int | Mapping[str, int] | None = None,
+        timeout_s: Duration | None = None,
     ) -> int:
         """Append the records, all or none and with nothing between them. Returns the offset of the last one.
 
-        A repeat with the same ``id`` appends nothing, and returns the same offset. With ``expected``, the log's last
-        offset must be that one, or 0 before the first record. Concurrent calls on one event loop keep their order.
+        ``stream`` names the stream of all records, or is a list with the stream of each. ``expected`` is the version
+        that this stream must have, where 0 means that it must be new, or a dict of such versions by stream. Without a
+        stream, it is the last offset that the log must have.
 
-        Raises :class:`OffsetConflict`, :class:`OperationIdReused` if other records have the id, or
-        :class:`CommandInvalid`, as for more than 5,000 records or a million bytes.
+        A repeat with the same ``id`` appends nothing, and returns the same offset. Concurrent calls on one event loop
+        keep their order.
+
+        Raises :class:`OffsetConflict`, :class:`OperationIdReused` if other records have the id, :class:`LogFull`, or
+        :class:`CommandInvalid`, as for more than 5,000 records or a million bytes. Streams raise :class:`LevelTooLow`
+        before ``cluster upgrade``.
         """
         codec, raw = self._codec, self._codec is _BYTES
         encoded: list[Any] = [
             each if raw and type(each) is bytes else bytes(checked(codec, each, "record")) for each in records
         ]
-        if (size := sum(map(len, encoded))) > APPEND_BYTES_MAX or not 0 < len(encoded) <= APPEND_RECORDS_MAX:
+        streams, wanted, names_size = _destination(stream, expected, len(encoded))
+        size = sum(map(len, encoded))
+        if size + max(names_size - _NAMES_BYTES, 0) > APPEND_BYTES_MAX or not 0 < len(encoded) <= APPEND_RECORDS_MAX:
             raise CommandInvalid(
-                f"an append of {len(encoded)} records and {size} bytes; "
+                f"an append of {len(encoded)} records and {size + names_size} bytes; "
                 f"it must have 1 to {APPEND_RECORDS_MAX} records, and at most {APPEND_BYTES_MAX} bytes"
             )
         name = "" if id is None else _name("operation id", id if type(id) is str else id_text(id))
-        expected = None if expected is None else _number("expected", expected)
-        result = await self._sender.append(encoded, size, name, expected, self._limit_s(timeout_s))
+        result = await self._sender.append(encoded, size + names_size, name, self._limit_s(timeout_s), wanted, streams)
         if result.status in _STORED:
             return result.offset
         if result.status == AppendStatus.CONFLICT:
-            raise OffsetConflict._at(expected or 0, result.offset)
+            raise OffsetConflict._at(unmet(wanted, result), result.offset, result.stream)
         raise OperationIdReused(f"operation id {name!r} belongs to other records, up to offset {result.offset}")
 
     async def read(
@@ -93,22 +111,38 @@ class LogClient[T]:
         start: int | None = None,
         limit: int | None = None,
         *,
+        stream: str | None = None,
+        end: int | None = None,
+        since: datetime | None = None,
+        backwards: bool = False,
         consistency: str = "linearizable",
         timeout_s: Duration | None = None,
     ) -> list[Record[T]]:
-        """The records from offset ``start`` on, or from the first that is left; at most ``limit`` of them.
+        """The records from ``start`` to ``end``, which are offsets, or versions of ``stream``. Both are included.
+
+        By default, those are the first that is left and the last. ``since`` leaves out the records from before that
+        time. At most ``limit`` records are returned: the oldest, or with ``backwards`` the newest, in reverse order.
 
         ``consistency`` is as in :meth:`Node.read`. Raises :class:`RecordsTruncated`.
         """
-        pages, records = self._range(start, limit, consistency, timeout_s), list[Record[T]]()
+        pages = self._range(start, limit, consistency, timeout_s, stream, end, since, backwards)
+        records = list[Record[T]]()
         while page := await pages.next_page():
             records += decoded(page, self._codec)
         return records
+
+    async def version(
+        self, stream: str, *, consistency: str = "linearizable", timeout_s: Duration | None = None
+    ) -> int:
+        """How many records the stream has ever had, which is 0 for a new one. A truncation does not lower it."""
+        request = ReadRecords(OFFSET_MAX, consistency=_consistency(consistency), stream=_name("stream", stream))
+        return (await ask_for_page(self._sender, request, self._limit_s(timeout_s))).last
 
     async def follow(
         self,
         start: int | None = None,
         *,
+        stream: str | None = None,
         cursor: str | None = None,
         previous_ns: int = 0,
         timeout_s: Duration | None = None,
@@ -116,13 +150,15 @@ class LogClient[T]:
         """Yield each record once and in order, and wait for new ones, also through outages of any length.
 
         It begins at offset ``start``, or after ``cursor``. Without either, or with a cursor that was never saved, it
-        begins with the first record that is left. ``timeout_s`` limits only the wait for the cluster's first answer.
+        begins with the first record that is left. With ``stream``, it yields only that stream's records, and ``start``
+        is a version. ``timeout_s`` limits only the wait for the cluster's first answer.
 
-        Raises :class:`RecordsTruncated` if the next record is gone, and :class:`LogRewound` if a restore has lost a
-        record that it has passed. If you store your position yourself, pass the ``time_ns`` of the record before
-        ``start`` as ``previous_ns``, to notice a restore that happened while you were not following.
+        Raises :class:`RecordsTruncated` if the next record is gone. Raises :class:`LogRewound` if a restore has lost a
+        record that it has passed, or has taken the cursor back. If you store your position yourself, pass the
+        ``time_ns`` of the record before ``start`` as ``previous_ns``, to notice a restore that happened while you were
+        not following.
         """
-        pages = self._tail(start, cursor, previous_ns, timeout_s)
+        pages = self._tail(start, cursor, previous_ns, timeout_s, stream)
         while page := await self._next_of(pages):
             for record in decoded(page, self._codec):
                 yield record
@@ -133,19 +169,37 @@ class LogClient[T]:
         """Store that the consumer ``name`` has handled everything up to this record or offset.
 
         A cursor moves back only with ``rewind``. Returns where it now stands. Raises :class:`LogRewound` if the log
-        does not have that record, and :class:`ProposalRejected` beyond 10,000 cursors. Pass the record if you have it,
-        because a bare offset does not show that a restore has given it to another record.
+        does not have that record, or if the cursor is from before a restore and is not confirmed yet. Raises
+        :class:`ProposalRejected` beyond 10,000 cursors.
         """
-        offset, time_ns = (handled.offset, handled.time_ns) if isinstance(handled, Record) else (handled, 0)
-        request = SaveCursor(_name("cursor", name), _number("the offset", offset), time_ns, bool(rewind))
+        request = SaveCursor(_name("cursor", name), 0, rewind=bool(rewind))
+        if isinstance(handled, Record):
+            request.offset, request.time_ns = _number("the offset", handled.offset), handled.time_ns
+        else:
+            request.offset, request.incarnation = _number("the offset", handled), self._read_in.get(name, 0)
         saved = await self._sender.ask(request, self._limit_s(timeout_s))
+        if saved.is_restored:
+            raise LogRewound._of_cursor(name, saved.last)
         if saved.offset is None:
-            raise LogRewound._at(offset, saved.last)
+            raise LogRewound._at(request.offset, saved.last)
+        return saved.offset
+
+    async def confirm_cursor(self, name: str, *, timeout_s: Duration | None = None) -> int:
+        """After a restore, let the consumer ``name`` go on from where the backup has it. Returns that offset.
+
+        Call it on an operator's word, and never at each start: the consumer may have handled records that are lost, and
+        new records have their offsets. It is safe to repeat. Raises :class:`NotFound` if there is no such cursor.
+        """
+        saved = await self._sender.ask(ConfirmCursor(_name("cursor", name)), self._limit_s(timeout_s))
+        self._read_in.pop(name, None)
+        if saved.offset is None:
+            raise NotFound(f"the log has no cursor {name!r}", next_step="fencepost cursor list")
         return saved.offset
 
     async def delete_cursor(self, name: str, *, timeout_s: Duration | None = None) -> None:
         """Delete a cursor, if it exists."""
         await self._sender.ask(DeleteCursor(_name("cursor", name)), self._limit_s(timeout_s))
+        self._read_in.pop(name, None)
 
     async def truncate(self, *, before: int, timeout_s: Duration | None = None) -> int:
         """Delete the records before this offset, whether or not they have been read. Returns the first that is left.
@@ -162,19 +216,45 @@ class LogClient[T]:
         """The first and last offsets, the size and the cursors."""
         return await self._sender.ask(GetLogInfo(_consistency(consistency)), self._limit_s(timeout_s))
 
-    def _range(self, start: int | None, limit: int | None, consistency: str, timeout_s: Duration | None) -> Range:
-        request = ReadRecords(_start(start), consistency=_consistency(consistency))
+    def _range(
+        self,
+        start: int | None,
+        limit: int | None,
+        consistency: str,
+        timeout_s: Duration | None,
+        stream: str | None = None,
+        end: int | None = None,
+        since: datetime | None = None,
+        backwards: bool = False,
+    ) -> Range:
+        request = ReadRecords(_start(start), consistency=_consistency(consistency), backwards=bool(backwards))
+        request.stream = "" if stream is None else _name("stream", stream)
+        request.end = OFFSET_MAX if end is None else _number("end", end)
+        if backwards and request.start > request.end + 1:
+            raise CommandInvalid(
+                f"start is {start} and end is {end}", next_step="start is the lower one, also backwards"
+            )
+        if not isinstance(since, datetime | None):
+            raise CommandInvalid(f"since is {type(since).__name__}", next_step="give a datetime with a time zone")
+        request.since_ns = min(moment_ns(since, 0), OFFSET_MAX)
         most = OFFSET_MAX if limit is None else _number("limit", limit)
         return Range(self._sender, request, self._limit_s(timeout_s), limit=most, previous_ns=0)
 
-    def _tail(self, start: int | None, cursor: str | None, previous_ns: int, timeout_s: Duration | None) -> Tail:
+    def _tail(
+        self,
+        start: int | None,
+        cursor: str | None,
+        previous_ns: int,
+        timeout_s: Duration | None,
+        stream: str | None = None,
+    ) -> Tail:
         if start is not None and cursor is not None:
             raise CommandInvalid("a start and a cursor were given", next_step="give one of them")
         if previous_ns and start is None:
             raise CommandInvalid("previous_ns was given without a start")
         request = ReadRecords(_start(start), "" if cursor is None else _name("cursor", cursor))
-        previous_ns = _number("previous_ns", previous_ns)
-        return Tail(self._sender, request, self._limit_s(timeout_s), limit=0, previous_ns=previous_ns)
+        request.stream = "" if stream is None else _name("stream", stream)
+        return Tail(self._sender, request, self._limit_s(timeout_s), _number("previous_ns", previous_ns), self._read_in)
 
     async def _next_of(self, tail: Tail) -> list[Any]:
         return await tail.next_page()
@@ -183,11 +263,37 @@ class LogClient[T]:
         return self._sender.timeout_s if timeout_s is None else seconds(timeout_s)
 
 
-def _name(what: str, name: str) -> str:
+def _destination(
+    stream: str | Sequence[str] | None, expected: int | Mapping[str, int] | None, records: int
+) -> tuple[str | list[str] | None, int | dict[str, int] | None, int]:
+    """The fields ``streams`` and ``expected`` of an append, and the most bytes that their names take."""
+    if expected is None or type(expected) is int or not isinstance(expected, Mapping):
+        number = None if expected is None else _number("expected", expected)
+        if stream is None:
+            return None, number, 0
+        if isinstance(stream, str):
+            name = _name("stream", stream)
+            return name, {} if number is None else {name: number}, 8 * len(name) + 2 * _NAME_BYTES
+        if number is not None:
+            raise CommandInvalid("expected is one number for several streams", next_step="give a dict, by stream")
+        expected = {}
+    versions = {_name("stream", name): _number("expected", version) for name, version in expected.items()}
+    streams: str | list[str] | None
+    if isinstance(stream, list | tuple):
+        streams = names = [_name("stream", name) for name in stream]
+        if len(names) != records:
+            raise CommandInvalid(f"{len(names)} streams for {records} records", next_step="name the stream of each")
+    else:
+        streams = None if stream is None else _name("stream", stream)
+        names = [streams] if streams else []
+    return streams, versions, sum([len(name.encode()) + _NAME_BYTES for name in (*names, *versions)])
+
+
+def _name(what: str, name: object) -> str:
     if not isinstance(name, str):
         raise CommandInvalid(f"the name of a {what} is a string, not {type(name).__name__}")
     check_name(what, name, OPERATION_ID_BYTES_MAX, required=True)
-    return name
+    return name if type(name) is str else str.__str__(name)  # A subclass, such as an enum's member, cannot be sent.
 
 
 def _number(what: str, number: int, least: int = 0) -> int:

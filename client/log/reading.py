@@ -7,7 +7,8 @@ from msgspec import Struct
 
 from ...api.proposals.codec import Codec
 from ...api.records import PAGE_RECORDS, ReadRecords, RecordPage, StoredRecord, is_stale
-from ...base.errors import ConfigurationError, LogRewound, RecordsTruncated
+from ...base.errors import Busy, ConfigurationError, LogRewound, RecordsTruncated
+from ...raft.core.level import LevelTooLow
 from .sending import PASSING, Sender
 
 WAIT_S = 5.0
@@ -22,6 +23,11 @@ class Record[T](Struct, frozen=True):
     time_ns: int
     """The cluster time of its append, in nanoseconds since the Unix epoch."""
     data: T
+    key: str = ""
+    """No other record ever has this key, even after a restore or in another log. Use it as the idempotency key."""
+    stream: str | None = None
+    version: int = 0
+    """Its place in its stream, counted from 1. It is 0 without a stream."""
 
     @property
     def time(self) -> datetime:
@@ -30,53 +36,95 @@ class Record[T](Struct, frozen=True):
 
 
 class Range:
-    """The records from a start on, up to a limit, and up to the end that the log has at the first request."""
+    """The records that a request names, up to a limit, and up to the end that they have at the first request."""
 
     def __init__(self, sender: Sender, request: ReadRecords, timeout_s: float, *, limit: int, previous_ns: int) -> None:
         self._sender, self._request, self._timeout_s = sender, request, timeout_s
         self._left, self._previous_ns = limit, previous_ns
+        self._incarnation = 0
 
     async def next_page(self) -> list[StoredRecord]:
         """The next records, or none at the end."""
         if self._left <= 0:
             return []
-        self._request.limit = min(self._left, PAGE_RECORDS)
-        page = await self._sender.ask(self._request, self._timeout_s)
+        request = self._request
+        request.limit = min(self._left, PAGE_RECORDS)
+        page = await ask_for_page(self._sender, request, self._timeout_s)
+        end = min(page.last, request.end)
+        self._left = min(self._left, end + 1 - page.start)
+        page.records = page.records[: max(self._left, 0)]
+        self._left -= len(page.records)
+        if request.backwards:
+            return self._go_back_with(page, end)
         # The next page of a stale read can come from a node that is further behind.
-        if page.start > page.last + 1 and (not self._previous_ns or is_stale(self._request)):
+        if page.start > page.last + 1 and (not self._previous_ns or is_stale(request)):
             return []
-        self._left = min(self._left, page.last + 1 - page.start) - len(page.records)
         return self._continue_with(page)
 
-    def _continue_with(self, page: RecordPage) -> list[StoredRecord]:
+    def _check_start(self, page: RecordPage) -> None:
+        request = self._request
+        if page.is_restored:
+            raise LogRewound._of_cursor(request.cursor, page.last)
         if page.start < page.first:
-            error = RecordsTruncated._at(page.start, page.first)
-            if cursor := self._request.cursor:
-                error.next_step = f"to go on without the deleted records:  save_cursor({cursor!r}, {page.first - 1})"
+            error = RecordsTruncated._at(page.start, page.first, request.stream)
+            if cursor := request.cursor:
+                offset = "(await log.info()).first - 1" if request.stream else page.first - 1
+                error.next_step = f"to go on without the deleted records:  save_cursor({cursor!r}, {offset})"
             raise error
+
+    def _continue_with(self, page: RecordPage) -> list[StoredRecord]:
+        request = self._request
+        self._check_start(page)
         # A restored log gives its lost offsets to new records. Those have later times, which is how they are noticed.
-        if page.start > page.last + 1 or self._previous_ns not in (0, page.previous_ns):
-            raise LogRewound._at(page.start - 1, page.last)
-        self._request.start = page.start + len(page.records)
+        is_known = self._previous_ns and (page.previous_ns or not request.stream)
+        if page.start > page.last + 1 or (is_known and self._previous_ns != page.previous_ns):
+            raise LogRewound._at(page.start - 1, page.last, request.stream)
+        request.start, request.since_ns = page.start + len(page.records), 0
         self._previous_ns = page.records[-1].time_ns if page.records else page.previous_ns
+        return page.records
+
+    def _go_back_with(self, page: RecordPage, end: int) -> list[StoredRecord]:
+        request = self._request
+        self._check_start(page)
+        if self._incarnation and page.incarnation != self._incarnation:
+            raise LogRewound._at(request.end + 1, page.last, request.stream)
+        if self._incarnation and end < request.end:
+            raise Busy("a stale read has gone on at a node that is further behind", next_step="retry")
+        request.end, self._incarnation = end - len(page.records), page.incarnation
         return page.records
 
 
 class Tail(Range):
     """The records from a start on, without an end. Once it has had an answer, it waits through any outage."""
 
+    def __init__(
+        self, sender: Sender, request: ReadRecords, timeout_s: float, previous_ns: int, read_in: dict[str, int]
+    ) -> None:
+        """``read_in`` is told, under the cursor's name, the incarnation from which the latest records have come."""
+        super().__init__(sender, request, timeout_s, limit=0, previous_ns=previous_ns)
+        self._read_in = read_in
+
     async def next_page(self) -> list[StoredRecord]:
         request = self._request
         while True:
             try:
-                page = await self._sender.ask(request, self._timeout_s + request.wait_s)
+                page = await ask_for_page(self._sender, request, self._timeout_s + request.wait_s)
             except PASSING:
                 if not request.wait_s:
                     raise
                 continue
             request.wait_s = WAIT_S
             if records := self._continue_with(page):
+                self._read_in[request.cursor] = page.incarnation
                 return records
+
+
+async def ask_for_page(sender: Sender, request: ReadRecords, timeout_s: float) -> RecordPage:
+    page = await sender.ask(request, timeout_s)
+    # Such a node has ignored these fields, so its page has other records than those that were asked for.
+    if not page.incarnation and (request.stream or request.since_ns or request.backwards):
+        raise LevelTooLow("this node cannot read by stream, by time or backwards", next_step="upgrade every node")
+    return page
 
 
 def decoded[T](records: list[StoredRecord], codec: Codec[T]) -> Iterator[Record[T]]:
@@ -84,8 +132,10 @@ def decoded[T](records: list[StoredRecord], codec: Codec[T]) -> Iterator[Record[
         try:
             data = codec.decode(each.data)
         except Exception as error:  # A custom codec may raise anything.
+            version = f", or version {each.version + 1} of its stream" if each.stream else ""
             raise ConfigurationError(
                 f"record {each.offset} does not fit this program's type of record: {error}",
-                next_step=f"upgrade the program, or go on from offset {each.offset + 1}",
+                next_step=f"upgrade the program, or go on from offset {each.offset + 1}{version}",
             ) from error
-        yield Record(each.offset, each.time_ns, data)
+        key = f"{each.offset}-{each.time_ns ^ each.salt:x}"
+        yield Record(each.offset, each.time_ns, data, key, each.stream or None, each.version)

@@ -19,6 +19,7 @@ from ...base.errors import (
     NotLeader,
     OutcomeUnknown,
 )
+from ...raft.core.level import LevelTooLow
 from ..uncertainty import after_unknown
 
 PASSING = (Busy, LeadershipLost, NoEndpoint, NoLeader, NotLeader, OutcomeUnknown)
@@ -49,6 +50,8 @@ class Sender:
         self.try_once, self.timeout_s, self._unreachable_s, self._entropy = ask, timeout_s, unreachable_s, entropy
         self._queues: dict[asyncio.AbstractEventLoop, _Queue] = {}
         self._ids = 0, "", count()
+        self.read_in: dict[str, int] = {}
+        """By cursor, the incarnation of the records that were followed last. A bare offset is taken to be from it."""
 
     async def ask[R](self, request: Timed[R], timeout_s: float) -> R:
         now = asyncio.get_running_loop().time
@@ -69,15 +72,23 @@ class Sender:
             return age_s < self._unreachable_s
         return isinstance(error, PASSING)
 
-    def append(self, records: list[bytes], size: int, name: str, expected: int | None, timeout_s: float) -> _Answer:
-        """``size`` is that of the records' data, and ``name`` is the id, or empty."""
+    def append(
+        self,
+        records: list[bytes],
+        size: int,
+        name: str,
+        timeout_s: float,
+        expected: int | dict[str, int] | None = None,
+        streams: str | list[str] | None = None,
+    ) -> _Answer:
+        """``size`` is that of the records' data and the streams' names. ``name`` is the id, or empty."""
         loop = asyncio.get_running_loop()
         if (queue := self._queues.get(loop)) is None:
             queue = self._queues[loop] = _Queue(self, loop, lambda: self._queues.pop(loop))
         size, deadline, answer = size + _RECORD_BYTES * len(records), loop.time() + timeout_s, loop.create_future()
         is_plain = not name and expected is None
         if not (is_plain and queue.join_last(records, size, deadline, answer)):
-            append = Append(name or self._new_id(), records, expected)
+            append = Append(name or self._new_id(), records, expected, streams)
             size += 4 * len(append.id) + _APPEND_BYTES
             queue.add(
                 _Waiting(append, size, deadline - timeout_s, deadline, [(answer, len(records))], bool(name), is_plain)
@@ -85,11 +96,16 @@ class Sender:
         return answer
 
     def _new_id(self) -> str:
-        """An id for an append that has none. Those of a process sort together, which makes them cheap to store."""
+        """An id for an append that has none."""
         if (pid := os.getpid()) != self._ids[0]:
             self._ids = pid, self._entropy(10).hex(), count()
         _, prefix, numbers = self._ids
         return f"{prefix}-{next(numbers):08x}"
+
+
+def unmet(expected: int | dict[str, int] | None, conflict: Appended) -> int:
+    """The offset or version that was expected in vain."""
+    return expected[conflict.stream] if isinstance(expected, dict) else expected or 0
 
 
 @dataclass(slots=True)
@@ -127,9 +143,13 @@ class _Waiting:
         return any(not answer.done() for answer, _ in self.answers)
 
     def succeed(self, result: Appended) -> None:
-        if self.unknown and result.status == AppendStatus.CONFLICT and result.offset < (self.append.expected or 0):
-            # The outcome stays unknown: the log can still grow to the expected offset, and a delayed earlier try would
-            # then succeed.
+        if (
+            self.unknown
+            and result.status == AppendStatus.CONFLICT
+            and result.offset < unmet(self.append.expected, result)
+        ):
+            # The outcome stays unknown: the log or the stream can still grow to what was expected, and a delayed
+            # earlier try would then succeed.
             self.fail(self.unknown)
             return
         total, answers, self.answers = len(self.append.records), self.answers, []
@@ -214,9 +234,9 @@ class _Queue:
             reply = await self._sender.try_once(request, max(self._busy_until - now(), 0.001))
         except FencepostError as error:
             self._busy_until = 0.0
-            # A node refuses the whole batch if one record does not fit its type. Send each call alone, so that only the
-            # wrong one fails.
-            if isinstance(error, CommandInvalid) and not batch[0].goes_alone:
+            # A node refuses the whole batch if one record does not fit its type, or has a stream too early. Send each
+            # call alone, so that only the wrong one fails.
+            if isinstance(error, CommandInvalid | LevelTooLow) and not batch[0].goes_alone:
                 self._waiting[: len(batch)] = chain.from_iterable(each.apart() for each in batch)
                 return
             for each in batch:

@@ -1,6 +1,8 @@
 """``SyncLog``: the methods of a log for :class:`SyncClient`."""
 
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
+from datetime import datetime
+from functools import partial
 from typing import Any
 from uuid import UUID
 
@@ -17,32 +19,48 @@ class SyncLog[T]:
         self._log, self._wait_for = log, wait_for
 
     def append(
-        self, *records: T, id: str | UUID | None = None, expected: int | None = None, timeout_s: Duration | None = None
+        self,
+        *records: T,
+        stream: str | Sequence[str] | None = None,
+        id: str | UUID | None = None,
+        expected: int | Mapping[str, int] | None = None,
+        timeout_s: Duration | None = None,
     ) -> int:
         """As :meth:`LogClient.append`."""
-        return int(self._wait_for(self._log.append(*records, id=id, expected=expected, timeout_s=timeout_s)))
+        call = self._log.append(*records, stream=stream, id=id, expected=expected, timeout_s=timeout_s)
+        return int(self._wait_for(call))
 
     def read(
         self,
         start: int | None = None,
         limit: int | None = None,
         *,
+        stream: str | None = None,
+        end: int | None = None,
+        since: datetime | None = None,
+        backwards: bool = False,
         consistency: str = "linearizable",
         timeout_s: Duration | None = None,
     ) -> list[Record[T]]:
         """As :meth:`LogClient.read`."""
-        return list(self._wait_for(self._log.read(start, limit, consistency=consistency, timeout_s=timeout_s)))
+        read = partial(self._log.read, stream=stream, end=end, since=since, backwards=backwards)
+        return list(self._wait_for(read(start, limit, consistency=consistency, timeout_s=timeout_s)))
+
+    def version(self, stream: str, *, consistency: str = "linearizable", timeout_s: Duration | None = None) -> int:
+        """As :meth:`LogClient.version`."""
+        return int(self._wait_for(self._log.version(stream, consistency=consistency, timeout_s=timeout_s)))
 
     def follow(
         self,
         start: int | None = None,
         *,
+        stream: str | None = None,
         cursor: str | None = None,
         previous_ns: int = 0,
         timeout_s: Duration | None = None,
     ) -> Iterator[Record[T]]:
         """As :meth:`LogClient.follow`."""
-        pages = self._log._tail(start, cursor, previous_ns, timeout_s)
+        pages = self._log._tail(start, cursor, previous_ns, timeout_s, stream)
         while True:
             yield from decoded(self._wait_for(pages.next_page()), self._log._codec)
 
@@ -51,6 +69,10 @@ class SyncLog[T]:
     ) -> int:
         """As :meth:`LogClient.save_cursor`."""
         return int(self._wait_for(self._log.save_cursor(name, handled, rewind=rewind, timeout_s=timeout_s)))
+
+    def confirm_cursor(self, name: str, *, timeout_s: Duration | None = None) -> int:
+        """As :meth:`LogClient.confirm_cursor`."""
+        return int(self._wait_for(self._log.confirm_cursor(name, timeout_s=timeout_s)))
 
     def delete_cursor(self, name: str, *, timeout_s: Duration | None = None) -> None:
         """As :meth:`LogClient.delete_cursor`."""

@@ -1,4 +1,4 @@
-"""``Log``: the methods of a log, and the ``SqliteMachine`` that has its tables."""
+"""``Log``: the methods of a log, as its own process has them."""
 
 from __future__ import annotations
 
@@ -15,26 +15,16 @@ from ...client.log.reading import Tail
 from ...client.log.sending import Sender
 from ...machines.applying.error_text import short_text
 from ...machines.hosts.interface import MachineHost
-from ...machines.sqlite.machine import SqliteMachine
 from ..running_node import RunningNode
+from .machine import LogMachine
 from .queries import Limits
 from .service import LogService
-from .tables import SCHEMA, Change, apply
 
 if TYPE_CHECKING:
     from ..node import Node
 
 
 TIMEOUT_S = 30.0
-
-
-class LogMachine(SqliteMachine[Change, Any]):
-    def __init__(self, path: str | os.PathLike[str]) -> None:
-        # This apply is deterministic, and a recorded entry would hold each record twice.
-        super().__init__(path, schema=SCHEMA, apply=apply, apply_on="all")
-
-    def __str__(self) -> str:
-        return f"Log({self._path})"
 
 
 class Log[T](LogClient[T]):
@@ -97,7 +87,7 @@ class Log[T](LogClient[T]):
         return str(self._machine)
 
     def _run_on(self, node: Node[Any, Any], running: RunningNode, host: MachineHost) -> None:
-        self._service = LogService(node, running, host, self._limits)
+        self._service = LogService(node, running, host, self._machine, self._limits)
 
     @property
     def _started(self) -> LogService:
@@ -121,6 +111,8 @@ class Log[T](LogClient[T]):
 
     async def _answer_client(self, request: Timed[Any]) -> Any:
         for append in request.appends if isinstance(request, AppendRecords) else ():
+            if isinstance(append.streams, list) and len(append.streams) != len(append.records):
+                raise CommandInvalid(f"{len(append.streams)} streams for {len(append.records)} records")
             for record in append.records:
                 self._check_record(record)
         return await self._started.answer(request, request.limit_s)

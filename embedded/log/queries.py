@@ -1,15 +1,20 @@
 """The queries of a ``Log``. Each runs on one view of its tables."""
 
-from itertools import islice
+from bisect import bisect_left, bisect_right
+from collections.abc import Callable, Iterator
+from functools import partial
+from itertools import groupby, islice
+from operator import itemgetter
 from sqlite3 import Connection
 from typing import NamedTuple
 
 from ...api.records import PAGE_BYTES, PAGE_RECORDS, LogInfo, ReadRecords, RecordPage, StoredRecord
-from ...base.errors import StorageCorrupt
-from .tables import STEP_BYTES, STEP_RECORDS, head_of, records_from, time_of
+from .streams import MILESTONE, Glimpse, Stream, Tip, links_in
+from .tables import STEP_BYTES, STEP_RECORDS, Head, chunk_at, has_version_2, head_of, is_restored, records_from, time_of
 
-_RECORD_BYTES = 25
-"""The size of a record in a reply, without its data."""
+_RECORD_BYTES = 45
+"""The size of a record in a reply, without its data and its stream's name."""
+_NO_TIP = Tip(0, 0)
 
 
 class Limits(NamedTuple):
@@ -17,46 +22,100 @@ class Limits(NamedTuple):
     size_bytes: int | None
 
 
-def empty_page_of(request: ReadRecords, db: Connection) -> RecordPage:
-    head, start = head_of(db), request.start
-    if not start:
-        saved = db.execute("SELECT offset FROM cursors WHERE name = ?", (request.cursor,)).fetchone()
-        start = saved[0] + 1 if saved else head.first
-    return RecordPage(head.first, head.last, start, time_of(db, head, start - 1), [])
+class Found(NamedTuple):
+    """A page without its records, and for a stream the tip from which to find them."""
+
+    page: RecordPage
+    tip: Tip = _NO_TIP
 
 
-def records_of(page: RecordPage, limit: int, size_max: int | None, db: Connection) -> list[StoredRecord] | None:
-    """Read the records of the range that ``page`` names. Returns None if a truncation has removed them meanwhile."""
-    head, records, size = head_of(db), list[StoredRecord](), 0
-    if page.start < head.first or head.last < page.last:
+def find(request: ReadRecords, incarnation: int, glimpse: Callable[[], Glimpse], db: Connection) -> Found | Glimpse:
+    """Find the range that a request names. Returns the glimpse if this view is too old for it."""
+    head, after, restored = head_of(db), None, False
+    if request.cursor and not request.start:
+        for row in db.execute("SELECT * FROM cursors WHERE name = ?", (request.cursor,)).fetchall():
+            after, restored = row[1], is_restored(row, incarnation)
+    since = _offset_at(db, head, request.since_ns) if request.since_ns else 0
+    if not request.stream:
+        start = max(request.start or (head.first if after is None else after + 1), since)
+        return Found(RecordPage(head.first, head.last, start, time_of(db, head, start - 1), [], incarnation, restored))
+    if not has_version_2(db):
+        return Found(RecordPage(1, 0, request.start or 1, 0, [], incarnation))
+    if (seen := glimpse()).needs > head.last:
+        return seen
+    stream = Stream(db, request.stream, head.first, seen.tip)
+    gone = stream.last_before(head.first)
+    start = request.start or gone.version + 1
+    if after is not None:
+        start = gone.version if after < gone.offset else stream.last_before(max(after + 1, head.first)).version + 1
+    if since:
+        start = max(start, stream.last_before(since).version + 1)
+    before = next(stream.back_from(start - 1), _NO_TIP) if gone.version < start - 1 <= stream.tip.version else _NO_TIP
+    previous_ns = time_of(db, head, before.offset) if before.offset else 0
+    page = RecordPage(gone.version + 1, stream.tip.version, start, previous_ns, [], incarnation, restored)
+    return Found(page, stream.tip)
+
+
+def _offset_at(db: Connection, head: Head, time_ns: int) -> int:
+    """The first offset that is left whose record is not from before this time. Times never go back in a log."""
+    return head.first + bisect_left(range(head.first, head.last + 1), time_ns, key=partial(time_of, db, head))
+
+
+def records_of(request: ReadRecords, found: Found, size_max: int | None, db: Connection) -> list[StoredRecord] | None:
+    """Read the first page of the range that was found. Returns None if a truncation has taken any of it meanwhile."""
+    head, page = head_of(db), found.page
+    wanted = range(page.start, min(page.last, request.end) + 1)[:: -1 if request.backwards else 1]
+    wanted = wanted[: min(request.limit, PAGE_RECORDS)]
+    if head.last < (found.tip.offset if request.stream else page.last):
         return None
-    stored = records_from(db, page.start)
-    for offset in range(page.start, min(page.last + 1, page.start + min(limit, PAGE_RECORDS))):
-        if (record := next(stored, None)) is None or record.offset != offset:
-            raise StorageCorrupt(f"this node's log lacks record {offset}", next_step="read on another node")
-        size += len(record.data)
+    has_links = has_version_2(db)
+    eras = [(0, 0), *(db.execute("SELECT first_offset, salt FROM eras ORDER BY first_offset") if has_links else ())]
+    if request.stream:
+        places = _in_stream(Stream(db, request.stream, head.first, found.tip), request.stream, wanted)
+    else:
+        links = links_in(db, range(min(wanted), max(wanted) + 1)) if has_links else ()
+        linked = {link.offset: link[:3] for link in links}
+        places = (linked.get(offset) or (offset, "", 0) for offset in wanted)
+    records, size, offsets = list[StoredRecord](), 0, range(0)
+    for offset, stream, version in places:
+        if offset not in offsets:
+            if offset < head.first:
+                return None
+            offsets, time_ns, chunk = chunk_at(db, offset)
+            salt = eras[bisect_right(eras, offset, key=itemgetter(0)) - 1][1]
+        size += len(data := chunk[offset - offsets.start]) + len(stream)
         if size_max is not None and size + _RECORD_BYTES * len(records) > size_max:
             break
-        records.append(record)
+        records.append(StoredRecord(offset, time_ns, data, salt, stream, version))
         if size >= PAGE_BYTES:
             break
     return records
 
 
-def info_of(db: Connection) -> LogInfo:
-    head = head_of(db)
-    return LogInfo(*head[:3], dict(db.execute("SELECT name, offset FROM cursors ORDER BY name").fetchall()))
+def _in_stream(stream: Stream, name: str, versions: range) -> Iterator[tuple[int, str, int]]:
+    """The offsets of these versions, where 0 stands for a truncated one. Links are read a milestone at a time."""
+    for _, group in groupby(versions, lambda version: (version - 1) // MILESTONE):
+        some = list(group)
+        offsets = dict(islice(stream.back_from(max(some)), len(some)))
+        for version in some:
+            yield offsets.get(version, 0), name, version
+
+
+def info_of(incarnation: int, db: Connection) -> LogInfo:
+    cursors = db.execute("SELECT * FROM cursors ORDER BY name").fetchall()
+    restored = [row[0] for row in cursors if is_restored(row, incarnation)]
+    return LogInfo(*head_of(db)[:3], {row[0]: row[1] for row in cursors}, restored)
 
 
 def first_to_keep(limits: Limits, now_ns: int, db: Connection) -> int | None:
     """The offset before which to truncate next, or None if the log is within its limits."""
     head, before = head_of(db), None
     size = head.size_bytes
-    for record in islice(records_from(db, head.first), STEP_RECORDS):
-        is_old = limits.age_ns is not None and record.time_ns < now_ns - limits.age_ns
+    for offset, time_ns, data in islice(records_from(db, head.first), STEP_RECORDS):
+        is_old = limits.age_ns is not None and time_ns < now_ns - limits.age_ns
         if not (is_old or (limits.size_bytes is not None and size > limits.size_bytes)):
             break
-        size, before = size - len(record.data), record.offset + 1
+        size, before = size - len(data), offset + 1
         if head.size_bytes - size >= STEP_BYTES:
             break
     return before

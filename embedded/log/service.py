@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from functools import partial
+from sqlite3 import Connection
 from typing import TYPE_CHECKING, Any
 
 from ...api.method import TIMEOUT_MAX_S, Empty, Timed
 from ...api.records import (
+    OFFSET_MAX,
+    Append,
     AppendRecords,
     AppendResults,
+    ConfirmCursor,
     CursorSaved,
     DeleteCursor,
     GetLogInfo,
@@ -20,14 +25,20 @@ from ...api.records import (
     Truncated,
     TruncateRecords,
 )
-from ...base.errors import Busy, FencepostError, TransportError
+from ...base.errors import Busy, FencepostError, StorageCorrupt, TransportError
+from ...base.levels import STREAMS_LEVEL
 from ...base.logs import get_logger
 from ...base.owner_loop import OwnerLoop, on_owner_loop
 from ...client.log.sending import PASSING
-from ...machines.hosts.interface import MachineHost
+from ...machines.hosts.interface import MachineHost, no_query
+from ...raft.core.level import LevelTooLow
 from ..running_node import RunningNode
-from .queries import Limits, empty_page_of, first_to_keep, info_of, records_of
-from .tables import Appends, Change, SetCursor, Truncate
+from .changes import Appends, Change, Convert, SetCursor, Truncate
+from .first_version import uses_streams
+from .machine import LogMachine
+from .queries import Found, Limits, find, first_to_keep, info_of, records_of
+from .streams import Glimpse, Tip
+from .tables import Unreadable, head_of
 
 if TYPE_CHECKING:
     from ..node import Node
@@ -41,21 +52,24 @@ AWAITED_BYTES = 4 << 10
 
 That reader may have frozen meanwhile, and a large reply would then stay in memory. It asks again for the rest.
 """
-LIMITS_EVERY_S = 1.0
+UPKEEP_EVERY_S = 1.0
 
 
 class LogService:
     """Serves one ``Log``. Create it on the node's loop."""
 
-    def __init__(self, node: Node[Change, Any], running: RunningNode, host: MachineHost, limits: Limits) -> None:
-        self._node, self._running, self._host = node, running, host
+    def __init__(
+        self, node: Node[Change, Any], running: RunningNode, host: MachineHost, machine: LogMachine, limits: Limits
+    ) -> None:
+        self._node, self._running, self._host, self._machine = node, running, host, machine
         self._owner_loop = OwnerLoop()
         self._pages = asyncio.Semaphore(PAGES_AT_ONCE)
-        self.entropy = running.server.directory.entropy
+        directory = running.server.directory
+        self.entropy, self._incarnation = directory.entropy, directory.incarnation
+        self._salt = int.from_bytes(self.entropy(8)) % OFFSET_MAX
         running.server.loop.lazy.expect_batches()
-        if limits != Limits(None, None):
-            self._limiting = asyncio.create_task(self._keep_within(limits), name="fencepost-log-limits")
-            running.server.closers.append(self._stop_limiting)
+        self._upkeep = asyncio.create_task(self._keep_up(limits), name="fencepost-log-upkeep")
+        running.server.closers.append(self._stop_upkeep)
 
     @property
     def is_closed(self) -> bool:
@@ -70,76 +84,154 @@ class LogService:
             raise TransportError("the node was removed from its cluster")
         match request:
             case AppendRecords():
-                return AppendResults(await self._propose(Appends(request.appends), timeout_s))
+                return AppendResults(await self._append(request.appends, timeout_s))
             case ReadRecords():
                 return await self._read(request, timeout_s)
             case GetLogInfo():
-                return await self._node.read(info_of, consistency=request.consistency, timeout_s=timeout_s)
+                query = partial(info_of, self._incarnation)
+                return await self._node.read(query, consistency=request.consistency, timeout_s=timeout_s)
             case TruncateRecords():
                 return Truncated((await self._propose(Truncate(request.before), timeout_s)).offset)
+            case SaveCursor() if request.incarnation not in (0, self._incarnation):
+                return CursorSaved(None, (await self._node.read(head_of, timeout_s=timeout_s)).last, is_restored=True)
             case SaveCursor():
                 change = SetCursor(request.name, request.offset, request.time_ns, request.rewind)
-                position = await self._propose(change, timeout_s)
-                return CursorSaved(position.offset, position.last)
+                return await self._set_cursor(change, timeout_s)
+            case ConfirmCursor():
+                return await self._set_cursor(SetCursor(request.name, None, confirms=True), timeout_s)
             case DeleteCursor():
                 await self._propose(SetCursor(request.name, None), timeout_s)
                 return Empty()
         raise TypeError(f"{request!r} is not a request of a log")
 
+    # -- proposals ----------------------------------------------------------------------------------
+
     async def _propose(self, change: Change, timeout_s: float) -> Any:
         return (await self._node.propose(change, timeout_s=timeout_s)).result
+
+    async def _time_left_at_version_2(self, timeout_s: float, *, is_needed: bool) -> tuple[float, bool]:
+        """The rest of the timeout, and whether the cluster has version 2. Earlier releases cannot read its fields.
+
+        A node that is behind would not know, so it first catches up. Before the first restore the new fields change
+        nothing, so it then does that only if the version ``is_needed``.
+        """
+        now = asyncio.get_running_loop().time
+        deadline = now() + timeout_s
+        if self._machine.state is None and (is_needed or self._incarnation > 1):
+            await self._node.read(no_query, timeout_s=timeout_s)
+        return max(deadline - now(), 0.001), self._machine.state is not None
+
+    async def _append(self, appends: list[Append], timeout_s: float) -> Any:
+        if self._machine.state is None:
+            has_streams = any(map(uses_streams, appends))
+            timeout_s, has_version = await self._time_left_at_version_2(timeout_s, is_needed=has_streams)
+            if has_streams and not has_version:
+                raise self._too_early("a stream")
+            if not has_version:
+                return await self._propose(Appends(appends), timeout_s)
+        return await self._propose(Appends(appends, self._incarnation, self._salt), timeout_s)
+
+    async def _set_cursor(self, change: SetCursor, timeout_s: float) -> CursorSaved:
+        timeout_s, has_version = await self._time_left_at_version_2(timeout_s, is_needed=change.confirms)
+        if has_version:
+            change.incarnation = self._incarnation
+        elif change.confirms:  # No cursor counts as restored yet.
+            info = await self._node.read(partial(info_of, self._incarnation), timeout_s=timeout_s)
+            return CursorSaved(info.cursors.get(change.name), info.last)
+        position = await self._propose(change, timeout_s)
+        return CursorSaved(position.offset, position.last, position.is_restored)
+
+    def _too_early(self, what: str) -> FencepostError:
+        server = self._running.server
+        if server.levels.level >= STREAMS_LEVEL and server.verdicts is not None:
+            reasons = "".join(f"; {node} {why}" for node, why in server.verdicts.gate.status().held_back_by.items())
+            return Busy(f"{what} needs version 2 of the log{reasons}", next_step="fencepost machine status")
+        return LevelTooLow(
+            f"{what} needs feature level {STREAMS_LEVEL}, and the cluster has level {server.levels.level}",
+            next_step="once every member runs this release:  fencepost cluster upgrade",
+        )
+
+    # -- reads --------------------------------------------------------------------------------------
 
     async def _read(self, request: ReadRecords, timeout_s: float) -> RecordPage:
         now, watch = asyncio.get_running_loop().time, self._running.watch
         deadline, waits_until, size_max = now() + timeout_s, now() + request.wait_s, None
         while True:
             seen = self._host.stored
-            query, left_s = partial(empty_page_of, request), max(deadline - now(), 0.001)
-            page: RecordPage = await self._node.read(query, consistency=request.consistency, timeout_s=left_s)
-            if page.first <= page.start <= page.last:
-                if (records := await self._records_of(page, request.limit, size_max, deadline)) is None:
-                    raise Busy("the log has changed while a page was read", next_step="retry")
-                page.records = records
-            if page.start != page.last + 1 or now() >= waits_until:
+            try:
+                page = (found := await self._find(request, deadline)).page
+                if page.first <= page.start <= min(page.last, request.end) and not page.is_restored:
+                    page.records = await self._records_of(partial(records_of, request, found, size_max), deadline)
+            except Unreadable as error:
+                raise StorageCorrupt(f"in this node's log, {error}", next_step="read on another node") from error
+            if page.start != page.last + 1 or page.is_restored or now() >= waits_until:
                 return page
             size_max = AWAITED_BYTES
             try:
                 async with asyncio.timeout_at(waits_until):
                     # ``stored`` changes as soon as an entry is staged. The next read waits until it is also applied.
-                    while self._host.stored == seen and not watch.ended:
+                    while not (watch.ended or (self._host.stored != seen and self._may_have_grown(request, page))):
                         await watch.entries_applied()
             except TimeoutError:
                 return page
 
+    def _may_have_grown(self, request: ReadRecords, page: RecordPage) -> bool:
+        return not request.stream or self._glimpse(request.stream).tip.version > page.last
+
+    def _glimpse(self, stream: str) -> Glimpse:
+        state = self._machine.state
+        return Glimpse(Tip(0, 0), 0) if state is None else state.tips.glimpse(stream)
+
+    async def _find(self, request: ReadRecords, deadline: float) -> Found:
+        """A stream's tip may be from a batch that the view lacks. Then keep that tip, and ask with a newer view."""
+        now, glimpse = asyncio.get_running_loop().time, partial(self._glimpse, request.stream)
+        for pause_s in (0, 0.001, 0.01, 0.1):
+            query, left_s = partial(find, request, self._incarnation, glimpse), max(deadline - now(), 0.001)
+            found: Found | Glimpse = await self._node.read(query, consistency=request.consistency, timeout_s=left_s)
+            if isinstance(found, Found):
+                return found
+            glimpse = partial(Glimpse, *found)
+            await asyncio.sleep(pause_s)
+        raise Busy("this node is still writing the stream's newest records", next_step="retry")
+
     async def _records_of(
-        self, page: RecordPage, limit: int, size_max: int | None, deadline: float
-    ) -> list[StoredRecord] | None:
+        self, query: Callable[[Connection], list[StoredRecord] | None], deadline: float
+    ) -> list[StoredRecord]:
         """Read a page's records without asking a quorum again, because records never change.
 
         So a reader does not occupy one of the ``PAGES_AT_ONCE`` places while there is no quorum.
         """
         try:
             async with asyncio.timeout_at(deadline), self._pages:
-                query = partial(records_of, page, limit, size_max)
-                return await self._node.read(query, consistency="stale", timeout_s=TIMEOUT_MAX_S)
+                records = await self._node.read(query, consistency="stale", timeout_s=TIMEOUT_MAX_S)
         except TimeoutError:
             raise Busy("this node has not read the records in time", next_step="retry, or raise timeout_s") from None
+        if records is None:
+            raise Busy("the log has changed while a page was read", next_step="retry")
+        return records
 
-    async def _keep_within(self, limits: Limits) -> None:
-        """Truncate while this node leads. Only its own limits count, so a restart can change them."""
-        running = self._running
+    # -- upkeep -------------------------------------------------------------------------------------
+
+    async def _keep_up(self, limits: Limits) -> None:
+        """Truncate and convert while this node leads. Only its own limits count, so a restart can change them."""
+        running, now = self._running, asyncio.get_running_loop().time
         while not running.watch.ended:
-            await asyncio.sleep(LIMITS_EVERY_S)
+            await asyncio.sleep(UPKEEP_EVERY_S)
             try:
                 while running.watch.leadership().leads:
                     query = partial(first_to_keep, limits, running.server.loop.cluster_time_ns())
-                    if (before := await self._node.read(query, consistency="stale")) is None:
+                    if any(limits) and (before := await self._node.read(query, consistency="stale")) is not None:
+                        await self._node.propose(Truncate(before))
+                    elif (state := self._machine.state) is not None and state.ids.has_old:
+                        began = now()
+                        await self._node.propose(Convert())
+                        await asyncio.sleep(now() - began)  # This leaves half of the machine's time to the appends.
+                    else:
                         break
-                    await self._node.propose(Truncate(before))
             except FencepostError as error:
                 if not (running.server.loop.stopped or isinstance(error, PASSING)):
                     _LOG.warning("log_not_truncated", error=error.message, next_step=error.next_step)
 
-    async def _stop_limiting(self) -> None:
-        self._limiting.cancel()
-        await asyncio.wait([self._limiting])
+    async def _stop_upkeep(self) -> None:
+        self._upkeep.cancel()
+        await asyncio.wait([self._upkeep])

@@ -1,19 +1,18 @@
-"""The tables of a ``Log``, and what its proposals do to them.
+"""The tables of a ``Log``, and the work on its records and cursors that both versions of the machine share.
 
-The schema, the proposals and their effects are a stored format, on which all releases must agree (docs/formats.md).
+The schema, and what a proposal does to it, are a stored format, on which all releases must agree (docs/formats.md).
 """
 
-from collections.abc import Iterator
-from hashlib import blake2b
+from collections.abc import Iterator, Sequence
 from itertools import chain, islice
-from sqlite3 import Connection
-from typing import NamedTuple
+from sqlite3 import Connection, Cursor
+from typing import Any, NamedTuple
 
-from msgspec import Struct, msgpack
+from google_crc32c import value as crc_of
+from msgspec import msgpack
 
-from ...api.records import Append, Appended, AppendStatus, Name, Offset, StoredRecord
 from ...base.errors import ProposalRejected
-from ...machines.protocols import ApplyContext
+from .changes import Position, SetCursor
 
 SCHEMA = """
 CREATE TABLE head (first_offset INTEGER, last_offset INTEGER, size_bytes INTEGER, truncated_ns INTEGER);
@@ -22,47 +21,36 @@ CREATE TABLE ids (number INTEGER PRIMARY KEY, id TEXT NOT NULL UNIQUE, offset IN
 CREATE TABLE cursors (name TEXT PRIMARY KEY, offset INTEGER NOT NULL);
 INSERT INTO head VALUES (1, 0, 0, 0)
 """
+VERSION_2 = """
+ALTER TABLE cursors ADD COLUMN incarnation INTEGER NOT NULL DEFAULT 1;
+CREATE TABLE eras (first_offset INTEGER PRIMARY KEY, incarnation INTEGER NOT NULL, salt INTEGER NOT NULL);
+CREATE TABLE appends (number INTEGER PRIMARY KEY, last_offset INTEGER NOT NULL, ids BLOB NOT NULL);
+CREATE TABLE shards (half_low INTEGER PRIMARY KEY, bits INTEGER, through INTEGER, checksum INTEGER, volume BLOB);
+CREATE TABLE links (last_offset INTEGER PRIMARY KEY, links BLOB NOT NULL);
+CREATE TABLE streams (name TEXT PRIMARY KEY, version INTEGER NOT NULL, offset INTEGER NOT NULL) WITHOUT ROWID;
+CREATE TABLE milestones (stream TEXT, version INTEGER, offset INTEGER NOT NULL, PRIMARY KEY (stream, version))
+    WITHOUT ROWID;
+CREATE TABLE progress (ids_floor INTEGER, stored_to INTEGER, frozen_to INTEGER, frozen_stored INTEGER);
+INSERT INTO progress VALUES (0, 0, 0, 0)
+"""
 CHUNK_BYTES = 32 << 10
 """The records of a proposal share rows, which is ten times cheaper than a row each. A row ends at about this size."""
+CURSORS_MAX = 10_000
 IDS_KEPT = 1_000_000
 """So many of the newest ids are kept even if their records are truncated, so that a retry is still recognised."""
-CURSORS_MAX = 10_000
 STEP_RECORDS, STEP_BYTES = 2000, 4 << 20
 """One proposal deletes no more than this, because appends wait for it."""
 
-_IDS_AT_ONCE = 64
-_KNOWN_IDS = f"SELECT id, offset, digest FROM ids WHERE id IN ({', '.join('?' * _IDS_AT_ONCE)})"
-_APPENDED = AppendStatus.APPENDED
+_ROWS_AT_ONCE = 64
 _CHUNKS_FROM = "SELECT * FROM chunks WHERE last_offset >= ? ORDER BY last_offset"
-_FORGET_IDS = f"""DELETE FROM ids WHERE offset < ? AND number <= min(
-    (SELECT min(number) FROM ids) + {2 * STEP_RECORDS}, (SELECT max(number) FROM ids) - ?)"""
 _decode_chunk = msgpack.Decoder(list[bytes]).decode
 
-
-class Appends(Struct, tag="append", array_like=True):
-    appends: list[Append]
-
-
-class Truncate(Struct, tag="truncate", array_like=True):
-    before: Offset
+Stored = tuple[int, int, bytes]
+"""A record's offset, time and data."""
 
 
-class SetCursor(Struct, tag="cursor", array_like=True):
-    name: Name
-    offset: Offset | None
-    """None deletes the cursor."""
-    time_ns: Offset = 0
-    rewind: bool = False
-
-
-Change = Appends | Truncate | SetCursor
-
-
-class Position(Struct):
-    """``offset`` is a cursor's offset, or the first one left by a truncation. ``last`` is the log's last offset."""
-
-    offset: int | None
-    last: int
+class Unreadable(Exception):
+    """A row is missing, or does not match its checksum. The file is damaged, or another program has changed it."""
 
 
 class Head(NamedTuple):
@@ -77,12 +65,53 @@ def head_of(db: Connection) -> Head:
     return Head(*db.execute("SELECT * FROM head").fetchone())
 
 
-def records_from(db: Connection, start: int) -> Iterator[StoredRecord]:
+def has_version_2(db: Connection) -> bool:
+    return bool(db.execute("SELECT 1 FROM sqlite_master WHERE name = 'eras'").fetchall())
+
+
+def packed(value: object) -> bytes:
+    """Indexes have a checksum of their own, because a node answers from them before other nodes have voted."""
+    data = msgpack.encode(value)
+    return int(crc_of(data)).to_bytes(4) + data
+
+
+def unpacked(blob: bytes) -> Any:
+    if crc_of(data := blob[4:]) != int.from_bytes(blob[:4]):
+        raise Unreadable("a row of an index does not match its checksum")
+    return msgpack.decode(data)
+
+
+def in_groups(db: Connection, sql: str, rows: Sequence[Sequence[object]]) -> Iterator[Cursor]:
+    """Run ``sql`` with these rows in place of its ``{}``, as far as the iterator is read.
+
+    A statement with many rows is quicker than one for each. Only powers of two occur, so all stay compiled.
+    """
+    at = 0
+    while at < len(rows):
+        count = min(1 << ((len(rows) - at).bit_length() - 1), _ROWS_AT_ONCE)
+        values = ", ".join([f"({', '.join('?' * len(rows[0]))})"] * count)
+        yield db.execute(sql.format(values), list(chain.from_iterable(rows[at : at + count])))
+        at += count
+
+
+# -- records ---------------------------------------------------------------------------------------
+
+
+def records_from(db: Connection, start: int) -> Iterator[Stored]:
     """The stored records from an offset on. Rows are read only as far as the iterator is."""
-    for last, time_ns, packed in db.execute(_CHUNKS_FROM, (start,)):
-        chunk = _decode_chunk(packed)[start - last - 1 :]
+    for last, time_ns, blob in db.execute(_CHUNKS_FROM, (start,)):
+        chunk = _decode_chunk(blob)[start - last - 1 :]
         for offset, data in enumerate(chunk, last + 1 - len(chunk)):
-            yield StoredRecord(offset, time_ns, data)
+            yield offset, time_ns, data
+
+
+def chunk_at(db: Connection, offset: int) -> tuple[range, int, list[bytes]]:
+    """The offsets, the time and the records of the row that has this offset."""
+    for last, time_ns, blob in db.execute(f"{_CHUNKS_FROM} LIMIT 1", (offset,)).fetchall():
+        chunk = _decode_chunk(blob)
+        if offset in (offsets := range(last + 1 - len(chunk), last + 1)):
+            return offsets, time_ns, chunk
+    raise Unreadable(f"record {offset} is missing")
 
 
 def time_of(db: Connection, head: Head, offset: int) -> int:
@@ -93,101 +122,66 @@ def time_of(db: Connection, head: Head, offset: int) -> int:
     return int(db.execute(query, (offset,)).fetchall()[0][0])
 
 
-def apply(db: Connection, context: ApplyContext, change: Change) -> list[Appended] | Position:
-    match change:
-        case Appends():
-            return _append(db, context.time_ns, change.appends)
-        case Truncate():
-            return _truncate(db, change.before)
-        case SetCursor():
-            return _set_cursor(db, change)
-
-
-def _append(db: Connection, time_ns: int, appends: list[Append]) -> list[Appended]:
-    known, head = _known_ids(db, [each.id for each in appends]), head_of(db)
-    last, results, records, ids = head.last, list[Appended](), list[bytes](), []
-    for each in appends:
-        digest = blake2b(msgpack.encode(each.records), digest_size=8).digest()
-        if earlier := known.get(each.id):
-            status = AppendStatus.REPLAYED if earlier[1] == digest else AppendStatus.ID_REUSED
-            results.append(Appended(status, earlier[0]))
-        elif each.expected is not None and each.expected != last:
-            results.append(Appended(AppendStatus.CONFLICT, last))
-        else:
-            records += each.records
-            last += len(each.records)
-            known[each.id] = last, digest
-            ids.append((each.id, last, digest))
-            results.append(Appended(_APPENDED, last))
-    if records:
-        db.executemany("INSERT INTO chunks VALUES (?, ?, ?)", _chunks_of(records, head.last, time_ns))
-        _add_ids(db, ids)
-        db.execute("UPDATE head SET last_offset = ?, size_bytes = size_bytes + ?", (last, sum(map(len, records))))
-    return results
-
-
-def _chunks_of(records: list[bytes], after: int, time_ns: int) -> Iterator[tuple[int, int, bytes]]:
-    start = size = 0
-    for end, data in enumerate(records, 1):
+def add_records(db: Connection, records: list[bytes], after: int, time_ns: int) -> None:
+    total, start, size = sum(map(len, records)), 0, 0
+    for end, data in enumerate(records, 1) if total >= CHUNK_BYTES else [(len(records), b"")]:
         size += len(data)
         if size >= CHUNK_BYTES or end == len(records):
-            yield after + end, time_ns, msgpack.encode(records[start:end])
+            db.execute(
+                "INSERT INTO chunks VALUES (?, ?, ?)", (after + end, time_ns, msgpack.encode(records[start:end]))
+            )
             start, size = end, 0
+    db.execute("UPDATE head SET last_offset = ?, size_bytes = size_bytes + ?", (after + len(records), total))
 
 
-def _add_ids(db: Connection, ids: list[tuple[str, int, bytes]]) -> None:
-    """A statement with many rows is quicker than one for each. Only powers of two occur, so all stay compiled."""
-    while ids:
-        count = min(1 << (len(ids).bit_length() - 1), _IDS_AT_ONCE)
-        values = ", ".join(["(?, ?, ?)"] * count)
-        db.execute(f"INSERT INTO ids (id, offset, digest) VALUES {values}", list(chain.from_iterable(ids[:count])))
-        ids = ids[count:]
-
-
-def _known_ids(db: Connection, ids: list[str]) -> dict[str, tuple[int, bytes]]:
-    known = {}
-    for at in range(0, len(ids), _IDS_AT_ONCE):
-        some = ids[at : at + _IDS_AT_ONCE]
-        # The ids are padded with NULL to one length, so that SQLite compiles only one statement.
-        for name, offset, digest in db.execute(_KNOWN_IDS, some + [None] * (_IDS_AT_ONCE - len(some))).fetchall():
-            known[name] = offset, digest
-    return known
-
-
-def _truncate(db: Connection, before: int) -> Position:
-    first, last, _, time_ns = head_of(db)
+def truncate(db: Connection, before: int) -> range:
+    """Delete some of the records before this offset, and return the offsets that are gone."""
+    head = first, last, _, time_ns = head_of(db)
     # An offset beyond the end is refused, and not taken to mean everything. Otherwise a retry could delete records that
     # were appended after the first try.
     if before > last + 1:
         raise ProposalRejected(f"nothing was truncated, because the log ends at offset {last}, not at {before - 1}")
     size = 0
     for record in islice(records_from(db, first), min(max(before - first, 0), STEP_RECORDS)):
-        first, time_ns, size = record.offset + 1, record.time_ns, size + len(record.data)
+        first, time_ns, size = record[0] + 1, record[1], size + len(record[2])
         if size >= STEP_BYTES:
             break
     db.execute("DELETE FROM chunks WHERE last_offset < ?", (first,))
-    for its_last, _, packed in db.execute(f"{_CHUNKS_FROM} LIMIT 1", (first,)).fetchall():
-        rest = msgpack.encode(_decode_chunk(packed)[first - its_last - 1 :])
+    for its_last, _, blob in db.execute(f"{_CHUNKS_FROM} LIMIT 1", (first,)).fetchall():
+        rest = msgpack.encode(_decode_chunk(blob)[first - its_last - 1 :])
         db.execute("UPDATE chunks SET records = ? WHERE last_offset = ?", (rest, its_last))
-    db.execute(_FORGET_IDS, (first, IDS_KEPT))
     db.execute(
         "UPDATE head SET first_offset = ?, size_bytes = size_bytes - ?, truncated_ns = ?", (first, size, time_ns)
     )
-    return Position(first, last)
+    return range(head.first, first)
 
 
-def _set_cursor(db: Connection, change: SetCursor) -> Position:
+# -- cursors ---------------------------------------------------------------------------------------
+
+
+def is_restored(cursor: Sequence[Any], incarnation: int) -> bool:
+    """Whether this row of ``cursors`` was last saved in an earlier incarnation. Version 1 does not record that."""
+    return len(cursor) > 2 and cursor[2] < incarnation
+
+
+def set_cursor(db: Connection, change: SetCursor) -> Position:
     head, name, offset = head_of(db), change.name, change.offset
-    if offset is None:
+    row = db.execute("SELECT * FROM cursors WHERE name = ?", (name,)).fetchone()
+    if change.confirms:
+        offset = row[1] if row else None
+    elif offset is None:
         db.execute("DELETE FROM cursors WHERE name = ?", (name,))
+    elif row and is_restored(row, change.incarnation):
+        return Position(None, head.last, is_restored=True)
+    elif offset > head.last or (change.time_ns and time_of(db, head, offset) not in (0, change.time_ns)):
         return Position(None, head.last)
-    if offset > head.last or (change.time_ns and time_of(db, head, offset) not in (0, change.time_ns)):
-        return Position(None, head.last)
-    if row := db.execute("SELECT offset FROM cursors WHERE name = ?", (name,)).fetchone():
-        offset = offset if change.rewind else max(offset, row[0])
+    elif row:
+        offset = offset if change.rewind else max(offset, row[1])
         db.execute("UPDATE cursors SET offset = ? WHERE name = ?", (offset, name))
     elif db.execute("SELECT count(*) FROM cursors").fetchone()[0] < CURSORS_MAX:
-        db.execute("INSERT INTO cursors VALUES (?, ?)", (name, offset))
+        db.execute("INSERT INTO cursors (name, offset) VALUES (?, ?)", (name, offset))
     else:
         raise ProposalRejected(f"the log has {CURSORS_MAX} cursors, which is the limit; delete those that are unused")
+    if change.incarnation and (change.confirms or not row):
+        db.execute("UPDATE cursors SET incarnation = max(incarnation, ?) WHERE name = ?", (change.incarnation, name))
     return Position(offset, head.last)

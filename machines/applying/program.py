@@ -83,6 +83,7 @@ class Program:
             (False, "", False) if engine is None else (engine._compares, engine._library, engine._on_leader)
         )
         self._by_default = engine is not None and engine._by_default
+        self.is_ours, self.version_level = (False, 0) if engine is None else (engine._is_ours, engine._version_level)
         if self.on_leader and policy.on_error == "stop" and not self._by_default:
             raise ConfigurationError(
                 'with apply_on="leader", the log records that apply has raised, so stopping would save nothing',

@@ -37,6 +37,10 @@ class Space:
         [(page_bytes, pages, free, _)] = self._db.own(_PAGES).fetchall()
         return pages * page_bytes, (pages - free) * page_bytes
 
+    def shrink_now(self) -> None:
+        """Give back the free pages, however few they are."""
+        self._is_shrinking = True
+
     def is_loose(self) -> bool:
         """Whether to give pages back. Once that has begun, it goes on until none is free."""
         [(page_bytes, pages, free, mode)] = self._db.own(_PAGES).fetchall()

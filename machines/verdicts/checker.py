@@ -23,10 +23,15 @@ from .standing import doubt_of
 _LOG = get_logger("fencepost.embedding")
 
 LED_TERMS_KEPT = 20
+AHEAD_MARKS_MAX = 1000
+"""A node runs ahead of at most this many verdicts."""
 
 
 class Checker(Part):
-    """It is the ``Clearance`` of the node's ``Staging``: an entry is applied only once the cluster has its outcome."""
+    """It is the ``Clearance`` of the node's ``Staging``: an entry is applied only once the cluster has its outcome.
+
+    A node whose machine runs only our own code *runs ahead* instead. It applies at once, and compares afterwards.
+    """
 
     def __init__(
         self,
@@ -67,6 +72,8 @@ class Checker(Part):
         """This node's marks of the entries after ``_marks_after``. They are dropped once the log has recorded them."""
         self._unsettled: deque[tuple[int, int]] = deque()
         """The index and mark of each staged entry that awaits its verdict. Applying stops before the first of them."""
+        self._ahead_to = 0
+        """The last entry that this node has let through by running ahead."""
         self._edited_at = 0
         """The next log index at the time of the last edit by another program. It is 0 once a later scan has ended."""
         self._left_out: set[int] = set()
@@ -141,11 +148,27 @@ class Checker(Part):
     def cleared_index(self) -> int:
         if self._file.standing.differs_at:
             return 0
+        if self._unsettled and self.runs_ahead:
+            self._ahead_to = self._staging.reached_index
+            return self._ahead_to
         if self._unsettled and self._loop.raft.commit_needs_copy and not self._is_contradicted():
             # No vote or record can come before the copy, and the copy needs these entries applied. They stay unsettled,
             # so their results are withheld, and the later verdict is compared with them.
             return self._staging.reached_index
         return self._unsettled[0][0] - 1 if self._unsettled else self._staging.reached_index
+
+    @property
+    def runs_ahead(self) -> bool:
+        """Only a state without a doubt runs ahead. After an edit or a copy, a scan has to compare it first."""
+        record = self._lookahead.record
+        is_doubted = self._edited_at or record.split or self._file.standing.copied_at > record.compared_index
+        is_trusted = self._program.is_ours and not is_doubted and not self._staging.is_replaying
+        return is_trusted and len(self._unsettled) <= AHEAD_MARKS_MAX
+
+    def _compared_index(self) -> int:
+        """The applied index, without the entries through which this node has run ahead of their verdicts."""
+        applied = self._loop.applier.last_applied
+        return min(applied, self._unsettled[0][0] - 1) if self._unsettled and applied <= self._ahead_to else applied
 
     def _is_contradicted(self) -> bool:
         """Whether an earlier leader has settled or abandoned an entry against this leader's own outcome."""
@@ -330,7 +353,7 @@ class Checker(Part):
         """Verify the file's checksums, until this entry has its verdict. A damaged node then waits for a copy."""
 
         def is_over() -> bool:
-            return self._loop.applier.last_applied >= index or index in self._lookahead.abandoned
+            return self._compared_index() >= index or index in self._lookahead.abandoned
 
         def verified(_: None) -> None:
             self._verified, self._vote_at = index, 0
@@ -358,17 +381,18 @@ class Checker(Part):
         applier, staging, standing = self._loop.applier, self._staging, self._file.standing
         after, staged, failure = max(self._marks_after, decided), staging.reached_index, staging.failure
         marks = behind(self._marks, after)
-        is_damaged = staging.host.damage is not None
+        is_damaged, applied = staging.host.damage is not None, self._compared_index()
+        room = None if self._program.engine is None else self._program.engine._room
         # A node with a wrong state withdraws its votes on all entries that it has not applied.
         if is_damaged or standing.differs_at or staging.held:
-            staged, failure = applier.last_applied, None
+            staged, failure = applied, None
         admitted, _ = self._lookahead.program_at(staged + 1)
         if staged < staging.reached_index or not (self._unsettled or (admitted and admitted.votes)):
-            marks = {index: mark for index, mark in marks.items() if index <= applier.last_applied}
+            marks = {index: mark for index, mark in marks.items() if index <= applied}
         is_verified = not standing.differs_at and 0 < self._verified == self._first_vote()
         return Report(
             after=after,
-            applied=applier.last_applied,
+            applied=applied,
             staged=staged,
             marks=marks,
             read_index=self._lookahead.read_index,
@@ -386,10 +410,11 @@ class Checker(Part):
             is_watched=self._loop.lazy.is_watched(self._loop.now()),
             is_provisional=self.is_applied_alone(),
             is_edited=self._edited_at > 0,
+            is_full=room is not None and room.is_full,
         )
 
     def is_applied_alone(self) -> bool:
-        return bool(self._unsettled) and self._unsettled[0][0] <= self._loop.applier.last_applied
+        return bool(self._unsettled) and self._unsettled[0][0] <= self._compared_index()
 
     def _vote_soon(self) -> None:
         self._vote_at = 0
@@ -446,8 +471,8 @@ class Checker(Part):
             return
         raft = self._loop.raft
         self.repair.look(now)
-        self._drop_marks(min(raft.log.previous_index, self._loop.applier.last_applied))
-        self._lookahead.forget(min(raft.log.previous_index, self._loop.applier.last_applied))
+        self._drop_marks(passed := min(raft.log.previous_index, self._compared_index()))
+        self._lookahead.forget(passed)
         self.skipped = {index for index in self.skipped if index > raft.log.previous_index}
         self._vote()
         if raft.commit_needs_copy:

@@ -86,6 +86,9 @@ class Decider(Part):
         """The latest report of each member that has sent one, including this node."""
         return self._heard.current() | {self._loop.raft.node_id: self._checker.report(self._decided)}
 
+    def full_members(self) -> list[str]:
+        return [node for node, each in self._heard.current().items() if each.is_full]
+
     def before_turn_ends(self, now: int) -> None:
         if self._loop.raft.role is not Role.LEADER:
             return
@@ -184,7 +187,8 @@ class Decider(Part):
 
     def _settle(self, settle: Settle) -> None:
         if settle.needed is not None:
-            self._spare_all_but(settle.needed if settle.at_once else self._loop.raft.peers)
+            needed = () if self._checker.runs_ahead else settle.needed
+            self._spare_all_but(needed if settle.at_once else self._loop.raft.peers)
         # Name the commit index, because the voters may have read more of the log than this node has.
         outcomes = settle.outcomes._replace(read_index=self._loop.raft.commit_index, spare=self._spare)
         self._decided, self._has_majority = outcomes.through, settle.at_once or bool(settle.needed)

@@ -134,6 +134,8 @@ class ProgramGate(Part):
             same = [node for node, each in known.items() if each.build == failed.build]
             if same:
                 return dict.fromkeys(same, f"has the migration to version {failed.version} that failed")
+        if self._loop.applier.cluster.level < self._program.version_level:
+            return {self._loop.raft.node_id: "waits for `fencepost cluster upgrade`"}
         if record.allowed_version > self.version or self._is_new():
             return {}
         return {node: HELD for node, each in known.items() if each.holds_version}

@@ -26,6 +26,7 @@ from .lookahead import Lookahead
 from .members import Members
 from .messages import Outcomes, Report, report_in
 from .parts import Shared
+from .rations import Rations
 from .scans import Scans
 from .sequencer import Sequencer
 from .stalling import StallWatch
@@ -63,6 +64,7 @@ class Verdicts:
         self.gate = ProgramGate(shared, site.directory, self.sequencer)
         self.stalls = StallWatch(shared, checker.survives, transfers, randomness, self.sequencer, self._reports)
         self.compares = program.compares
+        self._rations = Rations(loop, program.engine, self.decider) if program.engine and program.is_ours else None
         loop.listen(MachineMessage, self._heard)
         loop.listen(Stalled, self.stalls.heard)
         self.observers: list[LoopObserver] = [checker, self.decider, self.gate, self.sequencer, self.stalls]
@@ -91,6 +93,8 @@ class Verdicts:
             raise Busy("too few voters could replay the proposal now; see fencepost machine status")
         if trouble := self.sequencer.trouble:
             raise Busy(f"the leader is stalled: {trouble}")
+        if self._rations is not None and self._site.loop.raft.role is Role.LEADER:
+            self._rations.take(proposal)
         return self.gate.admits(proposal)
 
     def _own_vote(self) -> None:

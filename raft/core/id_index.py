@@ -11,7 +11,7 @@ level. The filter is derived from the volume, and only saves reads.
 import sys
 from array import array
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from itertools import compress, repeat
 from typing import Literal, NamedTuple
 
@@ -114,6 +114,24 @@ class IdIndex:
         self._recent += added
         self.count += added
 
+    def add_again(self, batches: Iterable[tuple[Iterable[str], int]], throughs: Mapping[int, int]) -> None:
+        """After :meth:`restore` without waiting ids, repeat these calls of :meth:`add`, whose values must have risen.
+
+        ``throughs`` has, by the lowest hash of each shard, the value up to which its volume already has the ids.
+        """
+        values: dict[int, int] = {}
+        for names, value in batches:
+            values |= dict.fromkeys(map(hash_of, map(str.encode, names)), value)
+        hashes = sorted(values)
+        for shard in self._shards:
+            own = hashes[bisect_left(hashes, shard.low) : bisect_left(hashes, shard.low + (1 << shard.bits))]
+            through = throughs[shard.low]
+            shard.hashes = array("Q", [hashed for hashed in own if values[hashed] > through])
+            shard.values = array(self._width, map(values.__getitem__, shard.hashes))
+            for hashed in shard.hashes:
+                shard.note_recent(hashed)
+        self._arrange(self._shards)
+
     def settle(self) -> None:
         """Rewrite the shards in which the most ids wait, until few enough are left.
 
@@ -142,7 +160,11 @@ class IdIndex:
         if data := _encode(hashes, values):
             shard.attach(Volume(VolumeName(self.next_volume, len(data), crc_of(data)), data))
             self.next_volume += 1
+        self.rewritten(low, bits, shard.volume)
         yield shard
+
+    def rewritten(self, low: int, bits: int, volume: Volume | None) -> None:
+        """A shard has a new volume, and no ids that wait. Override this to keep volumes outside snapshots."""
 
     # -- snapshots ---------------------------------------------------------------------------------
 

@@ -9,7 +9,7 @@ import pytest
 from fencepost import Credentials, LogInfo, PermissionDenied, SyncClient
 from fencepost.api.credentials import CreateToken
 from fencepost.base.principal import make_token, token_hash
-from fencepost.embedded.log.tables import Truncate
+from fencepost.embedded.log.changes import Truncate
 
 from .support import data_of, logs, outcomes
 

@@ -1,0 +1,115 @@
+"""The ids of a ``Log``'s appends.
+
+A row of ``appends`` has the ids of one proposal, with their offsets and digests. Its ``number`` counts all ids so far.
+The index leads from an id's hash to that number, and keeps its volumes in ``shards``. A volume has its ids up to
+the row ``through``. The later ones wait in memory, and a start reads them from their rows again.
+"""
+
+import sqlite3
+from collections.abc import Callable
+from functools import partial
+from sqlite3 import Connection
+
+from google_crc32c import value as crc_of
+
+from ...base.errors import StorageCorrupt
+from ...raft.core.contents import Volume, VolumeName
+from ...raft.core.id_index import IdIndex, StoredIndex, StoredShard
+from . import tables
+from .tables import Unreadable
+
+CONVERTED_AT_ONCE = 500
+"""One proposal converts so many ids of version 1. Each of them rewrites a page."""
+
+Earlier = tuple[int, int | bytes]
+"""An append's last offset, and its digest. That has the type ``bytes`` if version 1 has made it."""
+
+
+class AppendIds(IdIndex):
+    """Its methods raise :class:`Unreadable`."""
+
+    def __init__(self, db: Connection, read_blob: Callable[[int, int, int], bytes]) -> None:
+        super().__init__("Q", 0)
+        self._db, self._read_blob = db, read_blob
+        self._number: int = db.execute("SELECT coalesce(max(number), 0) FROM appends").fetchone()[0]
+        self.has_old = bool(db.execute("SELECT 1 FROM ids LIMIT 1").fetchall())
+        """Whether the table of version 1 still has ids."""
+        self._throughs = {0: 0}
+        shards, volumes = [], []
+        for half, bits, through, checksum, size in db.execute(
+            "SELECT half_low, bits, through, checksum, length(volume) FROM shards ORDER BY half_low"
+        ).fetchall():
+            self._throughs[2 * half] = through
+            volumes.append(self._on_disk(2 * half, Volume(VolumeName(half, size, checksum))))
+            shards.append(StoredShard(2 * half, bits, volumes[-1].name if size else None, b""))
+        floor = db.execute("SELECT ids_floor FROM progress").fetchone()[0]
+        self.restore(StoredIndex(floor, 0, shards or [StoredShard(0, 64, None, b"")]), volumes)
+        rows = db.execute("SELECT number, ids FROM appends WHERE number > ?", (min(self._throughs.values()),))
+        self.add_again(((tables.unpacked(ids), number) for number, ids in rows), self._throughs)
+
+    def find(self, name: str) -> Earlier | None:
+        """An id that merely shares its hash with an earlier one gets a digest that no append has."""
+        try:
+            if (number := self.get(name)) is None:
+                return None
+        except StorageCorrupt as error:
+            raise Unreadable("a page of the index of ids does not match its checksum") from error
+        for last, ids in self._db.execute(
+            "SELECT last_offset, ids FROM appends WHERE number = ?", (number,)
+        ).fetchall():
+            offset, digest = tables.unpacked(ids).get(name, (last, -1))
+            return offset, digest
+        raise Unreadable("the index of ids leads to a row that is missing")
+
+    def keep(self, ids: dict[str, Earlier], last_offset: int) -> None:
+        self._number += len(ids)
+        self._db.execute("INSERT INTO appends VALUES (?, ?, ?)", (self._number, last_offset, tables.packed(ids)))
+        self.add(ids, self._number)
+        self.settle()
+
+    def convert(self) -> None:
+        rows = self._db.execute("SELECT * FROM ids ORDER BY number LIMIT ?", (CONVERTED_AT_ONCE + 1,)).fetchall()
+        self.has_old, rows = len(rows) > CONVERTED_AT_ONCE, rows[:CONVERTED_AT_ONCE]
+        if rows:
+            self.keep({name: (offset, digest) for _, name, offset, digest in rows}, rows[-1][2])
+            self._db.execute("DELETE FROM ids WHERE number <= ?", (rows[-1][0],))
+
+    def forget(self, first_offset: int) -> None:
+        """Drop some of the oldest ids whose records are gone. A row stays for as long as a start would read it."""
+        newest = min(self._number - tables.IDS_KEPT, *self._throughs.values())
+        floor = self.floor
+        for number, last in self._db.execute("SELECT number, last_offset FROM appends WHERE number <= ?", (newest,)):
+            if last >= first_offset or floor > self.floor + 2 * tables.STEP_RECORDS:
+                break
+            floor = number + 1
+        if floor > self.floor:
+            self.floor = floor
+            self._db.execute("DELETE FROM appends WHERE number < ?", (floor,))
+            self._db.execute("UPDATE progress SET ids_floor = ?", (floor,))
+
+    def rewritten(self, low: int, bits: int, volume: Volume | None) -> None:
+        data = volume.read(0, volume.name.size) if volume else b""
+        row = low // 2, bits, self._number, volume.name.checksum if volume else 0, data
+        self._db.execute("INSERT OR REPLACE INTO shards VALUES (?, ?, ?, ?, ?)", row)
+        self._throughs[low] = self._number
+        if volume:
+            self._on_disk(low, volume)
+
+    def _on_disk(self, low: int, volume: Volume) -> Volume:
+        volume.read = partial(_read, self._read_blob, low // 2, volume.name)
+        return volume
+
+
+def _read(read_blob: Callable[[int, int, int], bytes], row: int, name: VolumeName, offset: int, length: int) -> bytes:
+    """The index itself verifies a single page, with the checksums that it has taken from a whole read."""
+    data = read_blob(row, offset, length)
+    if length == name.size and crc_of(data) != name.checksum:
+        raise Unreadable("a volume of the index of ids does not match its checksum")
+    return data
+
+
+def read_volume(db: Connection, row: int, offset: int, length: int) -> bytes:
+    """Read a part of a volume. A query would load all of it first."""
+    with sqlite3.Connection.blobopen(db, "shards", "volume", row, readonly=True) as blob:
+        blob.seek(offset)
+        return blob.read(length)

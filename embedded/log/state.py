@@ -1,0 +1,97 @@
+"""What the proposals do from version 2 of a ``Log`` on. It is a stored format (docs/formats.md)."""
+
+from collections.abc import Callable, Iterator
+from itertools import chain, islice, repeat
+from sqlite3 import Connection
+
+from msgspec.msgpack import encode
+from xxhash import xxh3_64_intdigest as hash_of
+
+from ...api.records import Append, Appended, AppendStatus
+from . import first_version, tables
+from .changes import Appends, Change, Convert, Position, SetCursor, Truncate
+from .ids import AppendIds, Earlier
+from .streams import Tips
+
+_APPENDED = AppendStatus.APPENDED
+
+
+class State:
+    """The indexes in memory, which follow the tables. Discard it if a proposal or a batch is rolled back."""
+
+    def __init__(self, db: Connection, read_volume: Callable[[int, int, int], bytes]) -> None:
+        self._db = db
+        self.ids, self.tips = AppendIds(db, read_volume), Tips(db)
+        self._incarnation: int = db.execute("SELECT coalesce(max(incarnation), 0) FROM eras").fetchone()[0]
+
+    def apply(self, time_ns: int, change: Change) -> list[Appended] | Position:
+        db = self._db
+        match change:
+            case Appends():
+                return self._append(time_ns, change)
+            case SetCursor():
+                return tables.set_cursor(db, change)
+            case Truncate():
+                self.tips.forget(gone := tables.truncate(db, change.before))
+                self.ids.forget(gone.stop)
+            case Convert():
+                self.ids.convert()
+        return Position(*tables.head_of(db)[:2])
+
+    def _append(self, time_ns: int, change: Appends) -> list[Appended]:
+        db, tips, find = self._db, self.tips, self.ids.find
+        after = last = tables.head_of(db).last
+        old = first_version.known_ids(db, change.appends) if self.ids.has_old else {}
+        if names := list(_streams_in(change.appends)):
+            tips.begin(names)
+        results, records, ids = list[Appended](), list[bytes](), dict[str, Earlier]()
+        for each in change.appends:
+            name, streams, digest = each.id, each.streams, hash_of(encode((each.records, each.streams)))
+            if earlier := ids.get(name) or old.get(name) or find(name):
+                is_old = type(earlier[1]) is bytes and streams is None
+                is_same = earlier[1] == (first_version.digest_of(each) if is_old else digest)
+                results.append(Appended(AppendStatus.REPLAYED if is_same else AppendStatus.ID_REUSED, earlier[0]))
+            elif each.expected not in (None, {}) and (conflict := self._conflict(each, last)):
+                results.append(conflict)
+            else:
+                if names:
+                    for offset, stream in enumerate(_stream_of_each(each), last + 1):
+                        tips.add(stream, offset)
+                records += each.records
+                last += len(each.records)
+                ids[name] = last, digest
+                results.append(Appended(_APPENDED, last))
+        if records:
+            if change.incarnation > self._incarnation:
+                self._incarnation = change.incarnation
+                db.execute("INSERT INTO eras VALUES (?, ?, ?)", (after + 1, change.incarnation, change.salt))
+            tables.add_records(db, records, after, time_ns)
+            self.ids.keep(ids, last)
+            tips.end(last)
+        return results
+
+    def _conflict(self, append: Append, last: int) -> Appended | None:
+        if not isinstance(append.expected, dict):
+            return None if append.expected == last else Appended(AppendStatus.CONFLICT, last)
+        for stream, expected in append.expected.items():
+            if (version := self.tips.version_of(stream)) != expected:
+                return Appended(AppendStatus.CONFLICT, version, stream)
+        return None
+
+
+def _streams_in(appends: list[Append]) -> Iterator[str]:
+    for each in appends:
+        if type(streams := each.streams) is str:
+            yield streams
+        elif streams:
+            yield from streams
+        if type(each.expected) is dict:
+            yield from each.expected
+
+
+def _stream_of_each(append: Append) -> Iterator[str]:
+    """A node refuses a list of another length than the records. If one gets into the log anyway, it does no harm."""
+    streams = append.streams or ""
+    if isinstance(streams, str):
+        return repeat(streams, len(append.records))
+    return islice(chain(streams, repeat("")), len(append.records))
