@@ -8,18 +8,26 @@ the row ``through``. The later ones wait in memory, and a start reads them from 
 import sqlite3
 from collections.abc import Callable
 from functools import partial
+from itertools import groupby
+from operator import itemgetter
 from sqlite3 import Connection
 
 from google_crc32c import value as crc_of
 
+from ...api.records import Append
 from ...base.errors import StorageCorrupt
 from ...raft.core.contents import Volume, VolumeName
 from ...raft.core.id_index import IdIndex, StoredIndex, StoredShard
-from . import tables
+from . import first_version, tables
 from .tables import Unreadable
 
 CONVERTED_AT_ONCE = 500
 """One proposal converts so many ids of version 1. Each of them rewrites a page."""
+
+RECENT_FACTOR = 16
+"""So many times more ids may wait in memory than in other indexes, because each rewrite goes to the disk at once."""
+_FIRST_BITS = 58
+"""The index begins with 64 shards, which keeps the sorted lists of waiting ids short."""
 
 Earlier = tuple[int, int | bytes]
 """An append's last offset, and its digest. That has the type ``bytes`` if version 1 has made it."""
@@ -34,32 +42,34 @@ class AppendIds(IdIndex):
         self._number: int = db.execute("SELECT coalesce(max(number), 0) FROM appends").fetchone()[0]
         self.has_old = bool(db.execute("SELECT 1 FROM ids LIMIT 1").fetchall())
         """Whether the table of version 1 still has ids."""
-        self._throughs = {0: 0}
-        shards, volumes = [], []
+        self._recent_min *= RECENT_FACTOR
+        shards = {low: StoredShard(low, _FIRST_BITS, None, b"") for low in range(0, 1 << 64, 1 << _FIRST_BITS)}
+        self._throughs, volumes = dict.fromkeys(shards, 0), []
         for half, bits, through, checksum, size in db.execute(
-            "SELECT half_low, bits, through, checksum, length(volume) FROM shards ORDER BY half_low"
+            "SELECT half_low, bits, through, checksum, length(volume) FROM shards"
         ).fetchall():
             self._throughs[2 * half] = through
             volumes.append(self._on_disk(2 * half, Volume(VolumeName(half, size, checksum))))
-            shards.append(StoredShard(2 * half, bits, volumes[-1].name if size else None, b""))
+            shards[2 * half] = StoredShard(2 * half, bits, volumes[-1].name if size else None, b"")
         floor = db.execute("SELECT ids_floor FROM progress").fetchone()[0]
-        self.restore(StoredIndex(floor, 0, shards or [StoredShard(0, 64, None, b"")]), volumes)
+        self.restore(StoredIndex(floor, 0, sorted(shards.values())), volumes)
         rows = db.execute("SELECT number, ids FROM appends WHERE number > ?", (min(self._throughs.values()),))
         self.add_again(((tables.unpacked(ids), number) for number, ids in rows), self._throughs)
 
-    def find(self, name: str) -> Earlier | None:
-        """An id that merely shares its hash with an earlier one gets a digest that no append has."""
+    def known(self, appends: list[Append]) -> dict[str, Earlier]:
+        """The earlier appends with these ids. An id that merely shares a hash gets a digest that no append has."""
+        known: dict[str, Earlier] = {**first_version.known_ids(self._db, appends)} if self.has_old else {}
         try:
-            if (number := self.get(name)) is None:
-                return None
+            numbers = sorted([(number, each.id) for each in appends if (number := self.get(each.id)) is not None])
         except StorageCorrupt as error:
             raise Unreadable("a page of the index of ids does not match its checksum") from error
-        for last, ids in self._db.execute(
-            "SELECT last_offset, ids FROM appends WHERE number = ?", (number,)
-        ).fetchall():
-            offset, digest = tables.unpacked(ids).get(name, (last, -1))
-            return offset, digest
-        raise Unreadable("the index of ids leads to a row that is missing")
+        for number, found in groupby(numbers, itemgetter(0)):
+            if not (row := self._db.execute("SELECT * FROM appends WHERE number = ?", (number,)).fetchone()):
+                raise Unreadable("the index of ids leads to a row that is missing")
+            ids = tables.unpacked(row[2])
+            for _, name in found:
+                known.setdefault(name, ids.get(name, (row[1], -1)))
+        return known
 
     def keep(self, ids: dict[str, Earlier], last_offset: int) -> None:
         self._number += len(ids)

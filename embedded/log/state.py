@@ -39,22 +39,23 @@ class State:
         return Position(*tables.head_of(db)[:2])
 
     def _append(self, time_ns: int, change: Appends) -> list[Appended]:
-        db, tips, find = self._db, self.tips, self.ids.find
+        db, tips, known = self._db, self.tips, self.ids.known(change.appends)
         after = last = tables.head_of(db).last
-        old = first_version.known_ids(db, change.appends) if self.ids.has_old else {}
-        if names := list(_streams_in(change.appends)):
+        if names := _streams_in(change.appends):
             tips.begin(names)
         results, records, ids = list[Appended](), list[bytes](), dict[str, Earlier]()
         for each in change.appends:
             name, streams, digest = each.id, each.streams, hash_of(encode((each.records, each.streams)))
-            if earlier := ids.get(name) or old.get(name) or find(name):
+            if earlier := ids.get(name) or known.get(name):
                 is_old = type(earlier[1]) is bytes and streams is None
                 is_same = earlier[1] == (first_version.digest_of(each) if is_old else digest)
                 results.append(Appended(AppendStatus.REPLAYED if is_same else AppendStatus.ID_REUSED, earlier[0]))
-            elif each.expected not in (None, {}) and (conflict := self._conflict(each, last)):
+            elif (each.expected or each.expected == 0) and (conflict := self._conflict(each, last)):
                 results.append(conflict)
             else:
-                if names:
+                if type(streams) is str and len(each.records) == 1:  # This is by far the most common case.
+                    tips.add(streams, last + 1)
+                elif names:
                     for offset, stream in enumerate(_stream_of_each(each), last + 1):
                         tips.add(stream, offset)
                 records += each.records
@@ -79,14 +80,16 @@ class State:
         return None
 
 
-def _streams_in(appends: list[Append]) -> Iterator[str]:
+def _streams_in(appends: list[Append]) -> list[str]:
+    names = list[str]()
     for each in appends:
         if type(streams := each.streams) is str:
-            yield streams
+            names.append(streams)
         elif streams:
-            yield from streams
-        if type(each.expected) is dict:
-            yield from each.expected
+            names += streams
+        if each.expected and type(each.expected) is dict:
+            names += each.expected
+    return names
 
 
 def _stream_of_each(append: Append) -> Iterator[str]:

@@ -64,7 +64,7 @@ class IdIndex:
         self.next_volume = first_volume
         self.failure: StorageError | None = None
         """The error of the last failed read. The node must then stop, because it can no longer recognise every id."""
-        self._width = width
+        self._width, self._recent_min = width, RECENT_MIN
         self.clear()
 
     def clear(self) -> None:
@@ -137,7 +137,7 @@ class IdIndex:
 
         The work is proportional to the ids that were added, and the result does not depend on their order.
         """
-        while self._recent > max(min(RECENT_MIN, self.count - self._recent + 4), self.count // RECENT_SHARE):
+        while self._recent > max(min(self._recent_min, self.count - self._recent + 4), self.count // RECENT_SHARE):
             self._rewrite_greatest([len(shard.hashes) for shard in self._shards])
 
     def shrink(self) -> None:
