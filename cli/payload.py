@@ -8,6 +8,8 @@ from collections.abc import Callable
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
+import click
+
 from ..base.errors import CommandInvalid, OperationIdReused
 from ..base.settings import parse_duration
 from ..base.values import InvalidValue, NotJson, parse, rounded
@@ -95,3 +97,9 @@ def time_option(option: str, text: str | None) -> int | None:
         return None if text is None else parse_time(text, time.time_ns())
     except ValueError as error:
         raise UsageProblem(f"{option}: {error}; nothing was sent") from error
+
+
+def past_time(ctx: click.Context, param: click.Parameter, text: str | None) -> int | None:
+    """Parse ``--since`` or ``--until``. A duration without a sign counts back from now."""
+    is_duration = text is not None and re.fullmatch(r"\s*([\d.]+\s*[a-y]+\s*)+", text)
+    return None if ctx.resilient_parsing else time_option(param.opts[0], f"-{text}" if is_duration else text)

@@ -177,7 +177,7 @@ record = FencepostGroup(
         "append": ("records.append:append", "Append records, or the lines of a file."),
         "read": ("records.read:read", "Print a range of records."),
         "follow": ("records.read:follow", "Print records, and wait for new ones."),
-        "info": ("records.manage:info", "Show the first and last offsets, and the size."),
+        "info": ("records.manage:info", "Show the offsets and the size, or a stream's version."),
         "truncate": ("records.manage:truncate", "Delete the oldest records."),
     },
 )
@@ -189,6 +189,7 @@ cursor = FencepostGroup(
     lazy={
         "list": ("records.manage:list_cursors", "List the cursors and their lag."),
         "set": ("records.manage:set_cursor", "Create a cursor, or move it."),
+        "confirm": ("records.manage:confirm_cursor", "Let a consumer go on after a restore."),
         "delete": ("records.manage:delete_cursor", "Delete a cursor."),
     },
 )

@@ -72,7 +72,7 @@ SPECIFIED = {
     "machine shrink",
     "lead", "lock", "scope list", "scope show", "scope watch", "scope resign", "scope script",
     "record append", "record read", "record follow", "record info", "record truncate",
-    "cursor list", "cursor set", "cursor delete",
+    "cursor list", "cursor set", "cursor confirm", "cursor delete",
 }  # fmt: skip
 
 

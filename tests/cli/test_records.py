@@ -139,6 +139,18 @@ async def test_the_remedy_for_a_conflict_works_with_the_same_id(sh):
     assert (await sh("record append c --expected 2 --id c")).stdout == "3\n"
 
 
+async def test_an_append_to_several_streams_meets_every_expectation_or_appends_nothing(sh):
+    await sh("record append 1 2 --stream a=1 --expected 0")
+    line = "record append --id both --stream a=1 --expected {} 3 --stream a=1 4 --stream any --expected {} x"
+    assert "stream 'a=1' is 2, and not 0" in (await sh(line.format(0, 0), exits=6)).stderr
+    assert "stream 'any' is 0, and not 2" in (await sh(line.format("any", 2), exits=6)).stderr
+    for _ in range(2):
+        assert (await sh(line.format(2, 0))).stdout == "5\n"
+    await sh("record append y --stream any")
+    places = [(record.stream, record.version) for record in await sh.log.read(3)]
+    assert places == [("a=1", 3), ("a=1", 4), ("any", 1), ("any", 2)]
+
+
 async def test_bad_input_appends_nothing(sh, tmp_path):
     (tmp_path / "large").write_bytes(b"x" * (APPEND_BYTES_MAX + 1))
     (tmp_path / "endless").write_bytes(b"x" * (2 * RECORD_CHARACTERS_MAX))
@@ -151,7 +163,14 @@ async def test_bad_input_appends_nothing(sh, tmp_path):
         "--lines @large": "line 1: its record is larger",
         "--lines @endless": "line 1: it is longer",
         "--lines a": "reads one file",
-        "--lines --expected 0": "only without --lines",
+        "--lines --stream a --stream b": "--stream is given 2 times",
+        "a b c --stream a --stream b": "--stream is given 2 times",
+        "a b --stream a --stream b --expected 0": "is 1, and must be 2",
+        "a --expected 0 --expected 1": "is 2, and must be 1",
+        "a --stream a --expected new": "--expected",
+        "a --stream ''": "stream is empty",
+        "--lines --stream ''": "stream is empty",
+        "a --stream 'a\x1b'": "cannot be printed",
         f"--lines --id {'x' * 250}": "the limit is 236 bytes",
         "--format base64 a!": "does not fit --format base64",
         "--format msgpack 1 {": "not JSON",
@@ -225,6 +244,40 @@ async def test_a_repeat_appends_only_new_lines_and_another_input_nothing(sh):
     assert await sh.data() == [b"a", b"b", b"other", b"c"]
 
 
+async def test_lines_go_to_a_stream_with_the_longest_name_and_are_repeated_only_there(sh):
+    name, lines = "s" * 256, b"\n".join([b"x" * 900] * (2 * BATCH_LINES_MAX))
+    for _ in range(2):
+        await sh("record append --lines --id run --stream", name, input=lines)
+    assert await sh.log.version(name) == 2 * BATCH_LINES_MAX
+    assert "REUSED" in (await sh("record append --lines --id run --stream other", input=lines, exits=6)).stderr
+
+
+@pytest.mark.parametrize("stream", [None, "s"])
+async def test_lines_with_an_expectation_stop_at_another_writer_and_the_remedy_goes_on(sh, stream):
+    command = "record append --lines" + (f" --stream {stream}" if stream else "")
+    await sh.log.append(b"first", stream=stream)
+    # The second line would expect the version that the stream has.
+    assert "committed no line" in (await sh(f"{command} --expected 0", input=b"a\nb\n", exits=6)).stderr
+    for lines in (b"a\n", b"a\nb\n", b"a\nb\n"):
+        await sh(f"{command} --id run --expected 1", input=lines)
+    await sh.log.append(b"other", stream=stream)
+    failed = await sh(f"{command} --id run --expected 1 -o json", input=(lines := b"a\nb\nc\nd\n"), exits=6)
+    assert "through line 2, at offset 3, and this run appended nothing after it: line 3" in error_of(failed)["message"]
+    await sh(f"{command} {error_of(failed)['next'].rpartition(' with ')[2]}", input=lines)
+    assert await sh.data() == [b"first", b"a", b"b", b"other", b"c", b"d"]
+
+
+async def test_a_line_with_an_expectation_is_no_conflict_with_itself_after_a_lost_answer(sh, monkeypatch):
+    with monkeypatch.context() as patch:
+        lose_answers(patch, after=1)
+        await sh.cluster.restart()
+        await sh.log.info()
+        failed = await sh("record append --lines --stream s --expected 0 --timeout 2s", input=b"a\nb\nc\n", exits=5)
+    await sh.cluster.restart()
+    await sh(suggestion(failed.stderr), input=b"a\nb\nc\n")
+    assert await sh.data() == [b"a", b"b", b"c"]
+
+
 async def test_lines_after_an_unknown_outcome_are_not_sent(sh, tmp_path, monkeypatch):
     lines = [b"%d" % n for n in range(3 * BATCH_LINES_MAX)]
     (tmp_path / "file").write_bytes(b"\n".join(lines))
@@ -268,7 +321,7 @@ async def test_a_pipe_is_appended_and_followed_through_a_failover_until_interrup
 
 async def test_ranges(sh):
     assert (await sh.json("record read"))["items"] == []
-    assert (await sh("record read -o tsv")).stdout == "offset\ttime\tformat\tdata\n"
+    assert (await sh("record read -o tsv")).stdout == "offset\ttime\tformat\tdata\tkey\tstream\tversion\n"
     await sh("record append 1 2 3 4 5")
     await sh.log.truncate(before=2)
     ranges = {"": "2345", "3": "345", "3 --limit 2": "34", "9": "", "--last 2": "45", "--last 9": "2345"}
@@ -281,15 +334,65 @@ async def test_ranges(sh):
         assert json.loads(await process.stdout.readline())["data"] == "5"
 
 
+async def test_ranges_of_a_stream_backwards_and_by_time(sh):
+    await sh("record append 1 2 3 --stream s")
+    await sh("record append x")
+    await sh("record append 4 5 --stream s")
+    await sh("record append y --stream other")
+    await sh.log.truncate(before=2)
+    then = (await sh.log.read(4))[0].time.isoformat()
+    for words, found in {
+        "--stream s": "2345",
+        "--stream s 3 --end 4": "34",
+        "--stream s 3 --backwards": "543",
+        "--stream s --end 4 --backwards --limit 2": "43",
+        "--stream s --last 2": "45",
+        "--stream s --last 9": "2345",
+        "--stream s --last 0 --backwards": "",
+        "--stream s --last 2 --end 4": "34",
+        "--stream s --last 3 --backwards": "543",
+        f"--stream s --since {then}": "45",
+        "--stream new --last 1": "",
+        "3 --end 5": "3x4",
+        "--last 2 --end 4": "3x",
+        f"--since {then} --backwards": "y54x",
+        "--since 2h --limit 1": "2",
+        "--since +2h": "",
+    }.items():
+        assert (await sh(f"record read --raw {words}")).stdout.split() == list(found), words
+    assert "the first version that is left is 2" in (await sh("record read 1 --stream s", exits=7)).stderr
+    for wrong in ("read --since soon", "read 5 --end 2 --backwards", "read --stream ''", "info --stream ''"):
+        await sh(f"record {wrong}", exits=2)
+    for name, shown in {"s": [5, 2, 4], "new": [0, 1, 0]}.items():
+        info = await sh.json(f"record info --stream {name}")
+        assert [info[key] for key in ("version", "first", "records")] == shown
+    async with sh.process("record follow --stream s --last 1 --raw") as process:
+        assert await process.stdout.readline() == b"5\n"
+        await sh("record append --stream other z --stream s 6")
+        assert await process.stdout.readline() == b"6\n"
+
+
+async def test_a_streams_name_stays_text(sh):
+    for name in ("007", "true", "null", "[bold]a[/] {b} \\n ö"):
+        await sh("record append a --stream", name)
+        option = f"--stream {shlex.quote(name)}"
+        (item,) = (await sh.json(f"record read {option}"))["items"]
+        assert (item["stream"], item["version"], item["key"]) == (name, 1, (await sh.log.read(stream=name))[0].key)
+        assert (await sh.json(f"record info {option}"))["stream"] == name
+        assert f"{item['key']:<24}  {name:<12}  1 " in (await sh(f"record read {option}")).stdout
+
+
 async def test_no_record_acts_on_a_terminal_or_breaks_a_line_and_json_loses_nothing(sh):
     await sh.log.append(NASTY.encode(), b"\xff\x1b")
     for output, lines in {"table": 3, "tsv": 3, "jsonl": 2, "json": 4}.items():
         shown = (await sh("record read -o", output)).stdout_bytes.decode().split("\n")[:-1]
         assert len(shown) == lines
-        assert [line.count("\t") for line in shown] == [3 * (output == "tsv")] * lines
+        assert [line.count("\t") for line in shown] == [6 * (output == "tsv")] * lines
         assert output == "tsv" or not UNPRINTABLE.search("".join(shown))
     first, second = (await sh.json("record read"))["items"]
-    assert first == {"offset": 1, "time_ns": (await sh.log.read())[0].time_ns, "format": "text", "data": NASTY}
+    record = (await sh.log.read())[0]
+    place = {"offset": 1, "time_ns": record.time_ns, "key": record.key, "stream": None, "version": None}
+    assert first == place | {"format": "text", "data": NASTY}
     assert (second["format"], base64.b64decode(second["data"])) == ("base64", b"\xff\x1b")
     assert [each["format"] for each in (await sh.json("record read --format msgpack"))["items"]] == ["base64"] * 2
     assert "record 1 is not msgpack" in (await sh("record read --format msgpack --raw", exits=2)).stderr
@@ -302,9 +405,9 @@ async def test_no_record_acts_on_a_terminal_or_breaks_a_line_and_json_loses_noth
         async with sh.process("record read --limit 1 -o tsv", stdout=theirs) as process:
             assert await process.wait() == 0
         assert terminal.readline().startswith(b"offset")
-        assert terminal.readline().endswith(rb"a\x1b[2J\x9b31m\u202e\tb\r\nc\\n\x7f" + b"\r\n")
+        assert terminal.readline().split(b"\t")[3] == rb"a\x1b[2J\x9b31m\u202e\tb\r\nc\\n\x7f"
     # A program that reads TSV undoes only the four escapes that the format has.
-    assert "\ta\x1b[2J\x9b31m\u202e\\tb\\r\\nc\\\\n\x7f\n" in (await sh("record read -o tsv")).stdout
+    assert "\ta\x1b[2J\x9b31m\u202e\\tb\\r\\nc\\\\n\x7f\t" in (await sh("record read -o tsv")).stdout
 
 
 @pytest.mark.parametrize("option", ["--raw", "-o jsonl"])
@@ -335,12 +438,38 @@ async def test_a_truncation_names_the_cursors_that_lose_records_and_the_remedy_l
     assert "nothing to delete" in (await sh("record truncate --before 2")).stdout
     info = await sh.json("record info")
     assert [info[key] for key in ("first", "last", "records", "size_bytes", "cursor_count")] == [4, 4, 1, 1, 2]
-    assert (await sh("cursor list -o tsv")).stdout.splitlines()[1:] == ["quick\t3\t1\t0", "slow\t1\t3\t2"]
+    assert (await sh("cursor list -o tsv")).stdout.splitlines()[1:] == ["quick\t3\t1\t0\tfalse", "slow\t1\t3\t2\tfalse"]
 
     stuck = await sh("record follow --cursor slow", exits=7)
     assert "it was at 1" in (await sh(suggestion(stuck.stderr))).stdout
     async with sh.process("record follow --cursor slow --raw") as process:
         assert await process.stdout.readline() == b"4\n"
+
+
+async def test_the_remedy_for_a_streams_truncated_records_gives_an_offset(sh):
+    await sh("record append x x x")
+    await sh("record append 1 2 --stream s")
+    await sh("cursor set c 0")
+    await sh.log.truncate(before=5)
+    await sh(suggestion((await sh("record follow --stream s --cursor c", exits=7)).stderr))
+    async with sh.process("record follow --stream s --cursor c --raw") as process:
+        assert await process.stdout.readline() == b"2\n"
+        await sh.cursor_reaches("c", 5)
+
+
+async def test_a_full_log_refuses_appends_until_there_is_room(sh, monkeypatch):
+    await sh("record append a b")
+    with monkeypatch.context() as patch:
+        disk = shutil.disk_usage(".")._replace(free=16 << 20)
+        patch.setattr(shutil, "disk_usage", lambda path: disk)
+        await sh.cluster.restart()
+        failed = await sh("record append c --id c", exits=6)
+        assert "record truncate" in (await sh(suggestion(failed.stderr))).stdout
+        assert "LOG_FULL" in (await sh("record append --lines", input=b"c", exits=6)).stderr
+        await sh("cursor set c 1")
+    await sh("record truncate --before 2 --yes")
+    await sh("record append c --id c")
+    assert await sh.data() == [b"b", b"c"]
 
 
 async def test_a_warning_names_only_some_of_many_cursors(sh):
@@ -360,7 +489,7 @@ async def test_a_cursor_moves_back_but_not_beyond_the_end(sh):
     assert (await sh.json("cursor list"))["items"] == []
 
 
-async def test_after_a_restore_a_follower_stops_and_goes_on_from_its_cursor(sh, tmp_path):
+async def test_after_a_restore_a_follower_stops_until_its_cursor_is_confirmed(sh, tmp_path):
     await sh("record append kept")
     async with sh.process("record follow --cursor c --raw") as process:
         await sh.cursor_reaches("c", 1)
@@ -376,6 +505,18 @@ async def test_after_a_restore_a_follower_stops_and_goes_on_from_its_cursor(sh, 
         await sh.log.append(b"new")
         assert await process.wait() == 6
         assert b"LOG_REWOUND" in await process.stderr.read()
+    await sh("cursor set fresh 0")
+    for line in ("cursor set c 1", "cursor set c 2", "record follow --cursor c --stream s", "record follow --cursor c"):
+        stuck = await sh(line, exits=6)
+        assert ("LOG_REWOUND" in stuck.stderr, stuck.stdout) == (True, "")
+    assert [each["restored"] for each in (await sh.json("cursor list"))["items"]] == [True, False]
+    assert (await sh.json("record info"))["restored_cursors"] == ["c"]
+    assert "restored cursors  1" in (await sh("record info")).stdout
+    assert "cursor confirm" in (await sh(suggestion((await sh("cursor list")).stdout))).stdout
+    await sh("cursor confirm missing", exits=7)
+    for _ in range(2):
+        assert (await sh(suggestion(stuck.stderr))).stdout == "cursor c is confirmed at offset 1\n"
+    assert "restored" not in (await sh("record info")).stdout
     async with sh.process("record follow --cursor c --raw") as process:
         assert await process.stdout.readline() == b"new\n"
 
@@ -396,6 +537,8 @@ async def test_each_command_needs_its_role(tmp_path):
             "record read --last 1": {"read", "operate"},
             "record info": {"read", "operate"},
             "cursor set c 1": {"submit"},
+            "record info --stream s": {"read", "operate"},
+            "cursor confirm c": {"submit"},
             "cursor list": {"read", "operate"},
             "cursor delete c": {"submit"},
             "record truncate --before 2 --yes": {"operate"},
@@ -409,7 +552,7 @@ async def test_the_examples_of_the_help_work(sh, tmp_path):
     (tmp_path / "events.txt").write_text("a\nb\nc\n")
     await sh("cursor set audit 0")
     records = ("record append", "record", "record read", "record info", "record follow", "record truncate")
-    for command in (*records, "cursor", "cursor list", "cursor set", "cursor delete"):
+    for command in (*records, "cursor", "cursor list", "cursor set", "cursor confirm", "cursor delete"):
         first, second = examples_of(tuple(command.split()))
         for line in (first.removeprefix("fencepost "), second.removeprefix("fencepost ")):
             assert line.startswith(command)

@@ -2,7 +2,6 @@
 
 import asyncio
 import functools
-import re
 from collections.abc import Callable, Collection, Sequence
 from typing import Any
 
@@ -19,7 +18,7 @@ from ....outbox.state.command_state import CommandState
 from ....outbox.state.record import TERMINAL
 from ...app import Session, subcommand
 from ...output import Column, Renderer
-from ...payload import time_option
+from ...payload import past_time
 from ..completers import effect_names, resource_names
 
 POLL_S = 0.1
@@ -75,12 +74,6 @@ def _follow_up_text(link: FollowUpLink) -> str:
     return f"{link.id} (reports {link.ending} to {link.resource}.{link.effect}: {link.state})"
 
 
-def _past_time(ctx: click.Context, param: click.Parameter, text: str | None) -> int | None:
-    """Parse ``--since`` or ``--until``. A duration without a sign counts back from now."""
-    is_duration = text is not None and re.fullmatch(r"\s*([\d.]+\s*[a-y]+\s*)+", text)
-    return None if ctx.resilient_parsing else time_option(param.opts[0], f"-{text}" if is_duration else text)
-
-
 def filter_options(states: Collection[str], *, limit: int | None = None) -> Callable[[Any], Any]:
     """Add the options that filter commands.
 
@@ -95,10 +88,10 @@ def filter_options(states: Collection[str], *, limit: int | None = None) -> Call
         click.option("--search", metavar="TEXT", help="Only ids that contain this."),
         click.option("--error", metavar="TEXT", help="Only errors that contain this, in any letter case."),
         click.option(
-            "--since", "since_ns", metavar="TIME", callback=_past_time,
+            "--since", "since_ns", metavar="TIME", callback=past_time,
             help="Only commands submitted from then on: 2h (ago), 2027-01-31 (00:00 UTC) or 2027-01-31T08:00Z.",
         ),
-        click.option("--until", "until_ns", metavar="TIME", callback=_past_time, help="Only those submitted earlier."),
+        click.option("--until", "until_ns", metavar="TIME", callback=past_time, help="Only those submitted earlier."),
         click.option(
             "-n", "--limit", type=click.IntRange(1), default=limit, show_default=True, help="At most this many."
         ),

@@ -6,6 +6,7 @@ records that were appended are always the beginning of the input.
 """
 
 import asyncio
+import shlex
 import threading
 from collections.abc import AsyncIterator, Iterator, Sequence
 from concurrent.futures import Future
@@ -13,7 +14,7 @@ from itertools import takewhile
 from typing import NamedTuple
 
 from ....api.records import APPEND_BYTES_MAX, OFFSET_MAX, Append, Appended, AppendRecords, AppendStatus
-from ....base.errors import CommandInvalid, FencepostError, OperationIdReused, Outcome
+from ....base.errors import CommandInvalid, FencepostError, OffsetConflict, OperationIdReused, Outcome
 from ....client.log.sending import Sender
 from ...app import Session
 from ...input_files import RECORD_CHARACTERS_MAX, TOO_LONG
@@ -24,7 +25,17 @@ BATCH_LINES_MAX = 1000
 ID_SUFFIX_BYTES = 20
 """The room that a record's number needs in its id."""
 _APPEND_BYTES = ID_SUFFIX_BYTES + 20
-"""The bytes that each line adds to a request, besides its data and the run's id."""
+"""The bytes that each line adds to a request, besides its data, the run's id and the stream's name."""
+
+
+class Job(NamedTuple):
+    """What a run was asked to do. ``may_repeat`` is whether an earlier run can have used ``identity``."""
+
+    identity: str
+    may_repeat: bool
+    stream: str | None
+    expected: int | None
+    """The stream's version before the first line of the input. Without a stream, it is the log's last offset."""
 
 
 class _Line(NamedTuple):
@@ -32,15 +43,15 @@ class _Line(NamedTuple):
     data: bytes
 
 
-async def append_lines(
-    session: Session, chunks: Iterator[str], identity: str, format_: str, again: str, *, may_repeat: bool
-) -> None:
-    """``again`` says how to repeat the run. ``may_repeat`` is whether an earlier run can have used ``identity``."""
+async def append_lines(session: Session, chunks: Iterator[str], job: Job, format_: str, again: str) -> None:
+    """``again`` says how to repeat the run."""
     render = session.render
+    # A request can name the stream twice for each line, since it also expects a version of it.
+    overhead_bytes = len(job.identity.encode()) + 2 * len((job.stream or "").encode()) + _APPEND_BYTES
     async with session.client() as client:
-        run = _Run(client.log()._sender, identity, may_repeat)
+        run = _Run(client.log()._sender, job)
         try:
-            async for batch in _batches(chunks, format_, len(identity.encode()) + _APPEND_BYTES):
+            async for batch in _batches(chunks, format_, overhead_bytes):
                 await run.append(batch)
         except asyncio.CancelledError:
             render.warning(f"interrupted: {run.progress(unknown=True)}; {again}")
@@ -49,7 +60,8 @@ async def append_lines(
             unknown, reused = error.outcome is Outcome.UNKNOWN, isinstance(error, OperationIdReused)
             if unknown:
                 error.next_step = again
-            elif not reused:  # Keep the error's own next step, which may say which node to start or what to correct.
+            elif not (reused or isinstance(error, OffsetConflict)):
+                # Keep the error's own next step, which may say which node to start or what to correct.
                 render.warning(again)
             # If two runs use one id at the same time, the rest of the batch may have been appended.
             error.message = f"{run.progress(unknown=unknown or reused)}: {error.message}"
@@ -57,15 +69,15 @@ async def append_lines(
                 error.add_note(PARTLY_COMMITTED)
             raise with_format_hint(error, format_) from None
     render.notice(f"records appended: {run.records - run.replayed:,}; by an earlier run: {run.replayed:,}")
-    body = {"id": identity, "offset": run.offset, "records": run.records, "replayed": run.replayed}
+    body = {"id": job.identity, "offset": run.offset, "records": run.records, "replayed": run.replayed}
     render.show_text("LineAppend", body, [str(run.offset)] if run.offset else [])
 
 
 class _Run:
     """Appends batches, and knows how far it has got."""
 
-    def __init__(self, sender: Sender, identity: str, may_repeat: bool) -> None:
-        self._sender, self._identity, self._may_repeat = sender, identity, may_repeat
+    def __init__(self, sender: Sender, job: Job) -> None:
+        self._sender, self._job, self._may_repeat = sender, job, job.may_repeat
         self.records = self.replayed = self._line = 0
         self.offset: int | None = None
         self._sent: Sequence[_Line] = ()
@@ -81,10 +93,12 @@ class _Run:
         try:
             if self._may_repeat:
                 batch = await self._without_earlier(batch)
-            if batch:
-                self._sent = batch
-                self._count(batch, await self._ask(batch, None))
-                self._sent = ()
+            # Each append of a request succeeds or fails by itself. So after a conflict, a later line of the same
+            # request could find the version that it expects. That is why lines with an expectation go one by one.
+            while batch:
+                self._sent = part = batch if self._job.expected is None else batch[:1]
+                self._count(part, await self._send(part))
+                self._sent, batch = (), batch[len(part) :]
         except CommandInvalid as error:
             if len(batch) == 1:
                 error.message = f"line {batch[0].number}: {error.message}"
@@ -97,7 +111,7 @@ class _Run:
     async def _without_earlier(self, batch: Sequence[_Line]) -> Sequence[_Line]:
         """Return the lines that no earlier run has appended. Raises if an earlier run used an id for other data.
 
-        The ids are looked up by appending with an ``expected`` offset that never matches, so this appends nothing.
+        The ids are looked up by appending with an expectation that never matches, so this appends nothing.
         """
         results = await self._ask(batch, OFFSET_MAX)
         known = list(takewhile(lambda result: result.status != AppendStatus.CONFLICT, results))
@@ -106,10 +120,29 @@ class _Run:
         self._may_repeat = len(known) == len(batch)
         return batch[len(known) :]
 
+    async def _send(self, lines: Sequence[_Line]) -> list[Appended]:
+        if self._job.expected is None:
+            return await self._ask(lines, None)
+        (one,) = self._appends(lines, expected := self._job.expected + self.records)
+        # Unlike ``ask``, this knows whether a conflict after a lost answer settles the outcome.
+        result = await self._sender.append(one.records, 0, one.id, self._sender.timeout_s, one.expected, one.streams)
+        if result.status != AppendStatus.CONFLICT:
+            return [result]
+        error = OffsetConflict._at(expected, result.offset, result.stream)
+        if self.records:
+            error.message = f"line {lines[0].number}: {error.message}"
+            options = f"--id {shlex.quote(self._job.identity)} --expected {result.offset - self.records}"
+            error.next_step = f"read the newer records; to append the rest after them, repeat the input with {options}"
+        raise error
+
     async def _ask(self, batch: Sequence[_Line], expected: int | None) -> list[Appended]:
+        return (await self._sender.ask(AppendRecords(self._appends(batch, expected)), self._sender.timeout_s)).results
+
+    def _appends(self, batch: Sequence[_Line], expected: int | None) -> list[Append]:
+        identity, stream = self._job.identity, self._job.stream
+        wanted = expected if stream is None else {} if expected is None else {stream: expected}
         numbered = enumerate(batch, self.records + 1)
-        appends = [Append(f"{self._identity}:{number}", [line.data], expected) for number, line in numbered]
-        return (await self._sender.ask(AppendRecords(appends), self._sender.timeout_s)).results
+        return [Append(f"{identity}:{number}", [line.data], wanted, stream) for number, line in numbered]
 
     def _count(self, batch: Sequence[_Line], results: list[Appended]) -> None:
         for line, result in zip(batch, results, strict=False):

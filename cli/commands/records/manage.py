@@ -1,14 +1,14 @@
 """``fencepost record info|truncate`` and ``fencepost cursor``."""
 
-from typing import Any
-
 import click
 
-from ....api.records import LogInfo
+from ....api.records import OFFSET_MAX, LogInfo, ReadRecords, RecordPage
 from ....base.errors import FencepostError, NotFound, Outcome, OutcomeUnknown
 from ....base.principal import PermissionDenied
 from ....base.settings import did_you_mean
-from ....client.log.client import LogClient
+from ....client.log.client import LogClient, _name
+from ....client.log.reading import ask_for_page
+from ....raft.reports import Consistency
 from ...app import Session, UsageProblem, confirm, dry_run_option, subcommand, typed_again, yes_option
 from ...output import Column
 
@@ -28,17 +28,37 @@ def _info(session: Session, consistency: str = "linearizable") -> LogInfo:
     return session.run(lambda client: client.log().info(consistency=consistency))
 
 
+async def ends_of(log: LogClient[bytes], stream: str, consistency: str) -> RecordPage:
+    """An empty page, whose ``first`` is the stream's first version that is left, and whose ``last`` is its version."""
+    request = ReadRecords(OFFSET_MAX, consistency=Consistency(consistency), stream=_name("stream", stream))
+    return await ask_for_page(log._sender, request, log._sender.timeout_s)
+
+
+def _restored_note(log: LogInfo) -> list[str]:
+    note = "a restored cursor stops its consumer until it is confirmed:  fencepost explain LOG_REWOUND"
+    return [note] if log.restored_cursors else []
+
+
 @subcommand(
-    examples=("fencepost record info", "fencepost record info --consistency stale -o json"),
+    examples=("fencepost record info", "fencepost record info --stream account-7 -o json"),
     help="Show the first and last offsets, and the size of the records' data. In an empty log, the first offset is "
-    "that of the next record.",
+    "that of the next record. It also counts the cursors, and those of them that a restore has taken back.\n\n"
+    "With --stream, show that stream's version, which is 0 for a new one, and the first version that is left.",
 )
+@click.option("--stream", metavar="NAME", help="Show this stream instead of the log.")
 @consistency_option
-def info(session: Session, consistency: str) -> None:
+def info(session: Session, stream: str | None, consistency: str) -> None:
+    if stream is not None:
+        ends = session.run(lambda client: ends_of(client.log(), stream, consistency))
+        shown = {"stream": stream, "version": ends.last, "first": ends.first, "records": ends.last + 1 - ends.first}
+        session.render.show("StreamInfo", shown, list(shown))
+        return
     log = _info(session, consistency)
     body = {"first": log.first, "last": log.last, "records": log.last + 1 - log.first, "size_bytes": log.size_bytes}
-    columns = ("first", "last", "records", "bytes=size_bytes", Column.of("cursors", "cursor_count"))
-    session.render.show("LogInfo", body | {"cursor_count": len(log.cursors)}, columns)
+    cursors = {"cursor_count": len(log.cursors), "restored_cursors": log.restored_cursors}
+    restored = Column.fixed("restored cursors", len(log.restored_cursors) or None)
+    columns = ("first", "last", "records", "bytes=size_bytes", "cursors=cursor_count", restored)
+    session.render.show("LogInfo", body | cursors, columns, footer=_restored_note(log))
 
 
 @subcommand(
@@ -94,23 +114,27 @@ async def _truncate(log: LogClient[bytes], before: int) -> int:
     "list",
     examples=("fencepost cursor list", "fencepost cursor list -o json"),
     help="List the cursors. OFFSET is the last record that the consumer has handled, LAG counts the records after it, "
-    "and TRUNCATED those of them that are gone.",
+    "and TRUNCATED those of them that are gone. Both count the records of all streams. A RESTORED cursor comes from "
+    "before a restore, and waits for `cursor confirm`.",
 )
 @consistency_option
 def list_cursors(session: Session, consistency: str) -> None:
     log = _info(session, consistency)
-    items: list[dict[str, Any]] = [
-        {"name": name, "offset": offset, "lag": log.last - offset, "truncated": max(log.first - 1 - offset, 0)}
+    columns, restored = ("name", "offset", "lag", "truncated", "restored"), set(log.restored_cursors)
+    rows = [
+        (name, offset, log.last - offset, max(log.first - 1 - offset, 0), name in restored)
         for name, offset in log.cursors.items()
     ]
-    session.render.show("CursorList", {"items": items}, ("name", "offset", "lag", "truncated"), rows="items")
+    items = [dict(zip(columns, row, strict=True)) for row in rows]
+    session.render.show("CursorList", {"items": items}, columns, rows="items", footer=_restored_note(log))
 
 
 @subcommand(
     "set",
     examples=("fencepost cursor set billing 2", "fencepost cursor set billing 0"),
     help="Store that the consumer NAME has handled the records up to OFFSET, so that it goes on with the next one. The "
-    "cursor may move back. Stop the consumer first, because it would overwrite the cursor.",
+    "cursor may move back. Stop the consumer first, because it would overwrite the cursor. After a restore, confirm "
+    "the cursor first.",
 )
 @click.argument("name")
 @click.argument("offset", type=click.IntRange(0))
@@ -124,6 +148,20 @@ def set_cursor(session: Session, name: str, offset: int) -> None:
     previous = None if log is None else log.cursors.get(name)
     line = f"cursor {name} is at offset {offset}" + ("" if previous is None else f"; it was at {previous}")
     session.render.show_text("CursorChange", {"name": name, "offset": offset, "previous": previous}, [line])
+
+
+@subcommand(
+    "confirm",
+    examples=("fencepost cursor confirm billing", "fencepost cursor confirm audit -o json"),
+    help="After a restore, let the consumer NAME go on from where the backup has its cursor. It may have handled "
+    "records that are lost, and new records have their offsets, so read `fencepost explain LOG_REWOUND` first. It is "
+    "safe to repeat.",
+)
+@click.argument("name")
+def confirm_cursor(session: Session, name: str) -> None:
+    offset = session.run(lambda client: client.log().confirm_cursor(name))
+    line = f"cursor {name} is confirmed at offset {offset}"
+    session.render.show_text("CursorChange", {"name": name, "offset": offset, "previous": offset}, [line])
 
 
 @subcommand(
