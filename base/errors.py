@@ -15,7 +15,6 @@ are stable; ``fencepost explain CODE`` describes each.
 from collections.abc import Sequence
 from enum import StrEnum
 from typing import Any, ClassVar
-lazy import shlex
 
 from .token import FencingToken
 
@@ -534,15 +533,6 @@ class LogRewound(ClientError):
         who, unit = (f"stream {stream!r}", "version") if stream else ("the log", "offset")
         what = f"ends at {unit} {last}, before {passed}" if passed > last else f"has another record at {unit} {passed}"
         error = cls(f"{who} {what}; it may have been restored", next_step=f"fencepost explain {cls.code}")
-        error.last = last
-        return error
-
-    @classmethod
-    def _of_cursor(cls, name: str, last: int) -> LogRewound:
-        error = cls(
-            f"cursor {name!r} is from before a restore, so its consumer may have handled records that are lost",
-            next_step=f"after fencepost explain {cls.code}:  fencepost cursor confirm {shlex.quote(name)}",
-        )
         error.last = last
         return error
 

@@ -25,7 +25,7 @@ from ...base.times import Duration, moment_ns, seconds
 from ...outbox.state.codec import OPERATION_ID_BYTES_MAX
 from ...raft.reports import Consistency
 from ..command import id_text
-from .reading import Range, Record, Tail, ask_for_page, decoded
+from .reading import Range, Record, Tail, ask_for_page, cursor_restored, decoded
 from .sending import Sender, unmet
 
 _STORED = AppendStatus.APPENDED, AppendStatus.REPLAYED
@@ -179,7 +179,7 @@ class LogClient[T]:
             request.offset, request.incarnation = _number("the offset", handled), self._read_in.get(name, 0)
         saved = await self._sender.ask(request, self._limit_s(timeout_s))
         if saved.is_restored:
-            raise LogRewound._of_cursor(name, saved.last)
+            raise cursor_restored(name, saved.last)
         if saved.offset is None:
             raise LogRewound._at(request.offset, saved.last)
         return saved.offset

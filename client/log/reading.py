@@ -8,6 +8,7 @@ from msgspec import Struct
 from ...api.proposals.codec import Codec
 from ...api.records import PAGE_RECORDS, ReadRecords, RecordPage, StoredRecord, is_stale
 from ...base.errors import Busy, ConfigurationError, LogRewound, RecordsTruncated
+from ...base.values import suggested
 from ...raft.core.level import LevelTooLow
 from .sending import PASSING, Sender
 
@@ -64,7 +65,7 @@ class Range:
     def _check_start(self, page: RecordPage) -> None:
         request = self._request
         if page.is_restored:
-            raise LogRewound._of_cursor(request.cursor, page.last)
+            raise cursor_restored(request.cursor, page.last)
         if page.start < page.first:
             error = RecordsTruncated._at(page.start, page.first, request.stream)
             if cursor := request.cursor:
@@ -117,6 +118,15 @@ class Tail(Range):
             if records := self._continue_with(page):
                 self._read_in[request.cursor] = page.incarnation
                 return records
+
+
+def cursor_restored(name: str, last: int) -> LogRewound:
+    error = LogRewound(
+        f"cursor {name!r} is from before a restore, so its consumer may have handled records that are lost",
+        next_step=f"after fencepost explain {LogRewound.code}:  {suggested('cursor confirm', name)}",
+    )
+    error.last = last
+    return error
 
 
 async def ask_for_page(sender: Sender, request: ReadRecords, timeout_s: float) -> RecordPage:

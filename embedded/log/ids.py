@@ -7,7 +7,6 @@ the row ``through``. The later ones wait in memory, and a start reads them from 
 
 import sqlite3
 from collections.abc import Callable
-from functools import partial
 from itertools import groupby
 from operator import itemgetter
 from sqlite3 import Connection
@@ -49,9 +48,9 @@ class AppendIds(IdIndex):
             "SELECT half_low, bits, through, checksum, length(volume) FROM shards"
         ).fetchall():
             self._throughs[2 * half] = through
-            volumes.append(self._on_disk(2 * half, Volume(VolumeName(half, size, checksum))))
+            volumes.append(_Blob(VolumeName(half, size, checksum), read_blob))
             shards[2 * half] = StoredShard(2 * half, bits, volumes[-1].name if size else None, b"")
-        floor = db.execute("SELECT ids_floor FROM progress").fetchone()[0]
+        floor, self._converted_to = db.execute("SELECT ids_floor, converted_to FROM progress").fetchone()
         self.restore(StoredIndex(floor, 0, sorted(shards.values())), volumes)
         rows = db.execute("SELECT number, ids FROM appends WHERE number > ?", (min(self._throughs.values()),))
         self.add_again(((tables.unpacked(ids), number) for number, ids in rows), self._throughs)
@@ -83,9 +82,14 @@ class AppendIds(IdIndex):
         if rows:
             self.keep({name: (offset, digest) for _, name, offset, digest in rows}, rows[-1][2])
             self._db.execute("DELETE FROM ids WHERE number <= ?", (rows[-1][0],))
+            self._converted_to = self._number
+            self._db.execute("UPDATE progress SET converted_to = ?", (self._number,))
 
     def forget(self, first_offset: int) -> None:
         """Drop some of the oldest ids whose records are gone. A row stays for as long as a start would read it."""
+        # Old ids are converted among newer ones, so the numbers up to then do not say which ids are the newest.
+        if self.has_old or self._number - self._converted_to < tables.IDS_KEPT:
+            return
         newest = min(self._number - tables.IDS_KEPT, *self._throughs.values())
         floor = self.floor
         for number, last in self._db.execute("SELECT number, last_offset FROM appends WHERE number <= ?", (newest,)):
@@ -97,25 +101,26 @@ class AppendIds(IdIndex):
             self._db.execute("DELETE FROM appends WHERE number < ?", (floor,))
             self._db.execute("UPDATE progress SET ids_floor = ?", (floor,))
 
-    def rewritten(self, low: int, bits: int, volume: Volume | None) -> None:
-        data = volume.read(0, volume.name.size) if volume else b""
-        row = low // 2, bits, self._number, volume.name.checksum if volume else 0, data
+    def _volume_for(self, low: int, bits: int, data: bytes) -> Volume | None:
+        name, self._throughs[low] = VolumeName(low // 2, len(data), crc_of(data)), self._number
+        row = name.number, bits, self._number, name.checksum, data
         self._db.execute("INSERT OR REPLACE INTO shards VALUES (?, ?, ?, ?, ?)", row)
-        self._throughs[low] = self._number
-        if volume:
-            self._on_disk(low, volume)
-
-    def _on_disk(self, low: int, volume: Volume) -> Volume:
-        volume.read = partial(_read, self._read_blob, low // 2, volume.name)
-        return volume
+        return _Blob(name, self._read_blob) if data else None
 
 
-def _read(read_blob: Callable[[int, int, int], bytes], row: int, name: VolumeName, offset: int, length: int) -> bytes:
-    """The index itself verifies a single page, with the checksums that it has taken from a whole read."""
-    data = read_blob(row, offset, length)
-    if length == name.size and crc_of(data) != name.checksum:
-        raise Unreadable("a volume of the index of ids does not match its checksum")
-    return data
+class _Blob(Volume):
+    """A volume whose number is its row in ``shards``."""
+
+    def __init__(self, name: VolumeName, read_blob: Callable[[int, int, int], bytes]) -> None:
+        def read(offset: int, length: int) -> bytes:
+            # The index itself verifies a single page, with the checksums that it has taken from a whole read.
+            data = read_blob(name.number, offset, length)
+            if length == name.size and crc_of(data) != name.checksum:
+                raise Unreadable("a volume of the index of ids does not match its checksum")
+            return data
+
+        super().__init__(name)
+        self.read = read
 
 
 def read_volume(db: Connection, row: int, offset: int, length: int) -> bytes:

@@ -30,8 +30,9 @@ CREATE TABLE links (last_offset INTEGER PRIMARY KEY, links BLOB NOT NULL);
 CREATE TABLE streams (name TEXT PRIMARY KEY, version INTEGER NOT NULL, offset INTEGER NOT NULL) WITHOUT ROWID;
 CREATE TABLE milestones (stream TEXT, version INTEGER, offset INTEGER NOT NULL, PRIMARY KEY (stream, version))
     WITHOUT ROWID;
-CREATE TABLE progress (ids_floor INTEGER, stored_to INTEGER, frozen_to INTEGER, frozen_stored INTEGER);
-INSERT INTO progress VALUES (0, 0, 0, 0)
+CREATE TABLE progress (
+    ids_floor INTEGER, converted_to INTEGER, stored_to INTEGER, frozen_to INTEGER, frozen_stored INTEGER);
+INSERT INTO progress VALUES (0, 0, 0, 0, 0)
 """
 CHUNK_BYTES = 32 << 10
 """The records of a proposal share rows, which is ten times cheaper than a row each. A row ends at about this size."""

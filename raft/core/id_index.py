@@ -157,14 +157,16 @@ class IdIndex:
             yield from self._written(middle, bits - 1, hashes[cut:], values[cut:])
             return
         shard = _Shard(low, bits, self._width)
-        if data := _encode(hashes, values):
-            shard.attach(Volume(VolumeName(self.next_volume, len(data), crc_of(data)), data))
-            self.next_volume += 1
-        self.rewritten(low, bits, shard.volume)
+        if volume := self._volume_for(low, bits, data := _encode(hashes, values)):
+            shard.attach(volume, data)
         yield shard
 
-    def rewritten(self, low: int, bits: int, volume: Volume | None) -> None:
-        """A shard has a new volume, and no ids that wait. Override this to keep volumes outside snapshots."""
+    def _volume_for(self, low: int, bits: int, data: bytes) -> Volume | None:
+        """The new volume of a shard, or None without data. Override this to keep volumes outside snapshots."""
+        if not data:
+            return None
+        self.next_volume += 1
+        return Volume(VolumeName(self.next_volume - 1, len(data), crc_of(data)), data)
 
     # -- snapshots ---------------------------------------------------------------------------------
 
@@ -193,8 +195,8 @@ class IdIndex:
             shard.hashes, shard.values = _decode(recent, self._width)
             for hashed in shard.hashes:
                 shard.note_recent(hashed)
-            if name in by_name:
-                shard.attach(by_name[name])
+            if name and name in by_name:
+                shard.attach(by_name[name], by_name[name].read(0, name.size))
             elif name:
                 raise StorageCorrupt("a snapshot lacks a volume of its ids", next_step="take another node's snapshot")
         self.floor, self.next_volume = stored.floor, stored.next_volume
@@ -222,8 +224,7 @@ class _Shard:
         tail = hashed & _TAIL_MASK
         self.recent_tails[tail >> 3] |= 1 << (tail & 7)
 
-    def attach(self, volume: Volume) -> None:
-        data = volume.read(0, volume.name.size)
+    def attach(self, volume: Volume, data: bytes) -> None:
         hashes, _ = _decode(data, self._width)
         self.volume, self.stored = volume, len(hashes)
         self.shift = self.bits - (self.stored >> _BUCKET_IDS_BITS).bit_length()

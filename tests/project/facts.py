@@ -488,6 +488,8 @@ LIMITS = {
         ("api.records:APPEND_RECORDS_MAX", "Records of one append", "COMMAND_INVALID"),
         ("api.records:APPEND_BYTES_MAX", "Bytes of one append", "COMMAND_INVALID"),
         ("embedded.log.tables:IDS_KEPT", "Newest ids that outlive their records", "Oldest ids forgotten"),
+        ("embedded.log.machine:MARGIN_BYTES_MIN", "Least free space that appends leave, beside the WAL", "LOG_FULL"),
+        ("embedded.log.machine:MARGIN_BYTES_MAX", "That space on a volume of 4 GiB or more", "LOG_FULL"),
         ("embedded.log.tables:CURSORS_MAX", "Cursors", "PROPOSAL_REJECTED"),
         ("api.records:PAGE_RECORDS", "Records in a page", "The next page"),
         ("api.records:PAGE_BYTES", "Size with which a page ends", "The next page"),

@@ -8,7 +8,9 @@ import pytest
 
 from fencepost import (
     CommandInvalid,
+    LogInfo,
     LogRewound,
+    NotFound,
     NoEndpoint,
     NoLeader,
     ProposalRejected,
@@ -19,6 +21,7 @@ from fencepost.api.handlers import records as handlers
 from fencepost.api.records import ReadRecords
 from fencepost.base.errors import Busy
 from fencepost.embedded.log import service, tables
+from fencepost.raft.node.loop import RaftLoop
 
 from ...machines.disk.support import pass_time, simulated
 from ..upgrades import cli
@@ -169,12 +172,10 @@ async def test_after_a_restore_only_those_who_passed_a_lost_record_are_stopped(t
         await anext(unharmed := log.follow(2))
         await log.append(b"lost 3", b"lost 4")
         *_, kept, _, lost = await take(ahead := log.follow(), 4)
-        await cluster.stop("n1")
-        shutil.rmtree(cluster.folder)
-        await cli(cluster, "snapshot", "restore", tmp_path / "backup", cluster.folder / "n1")
-        await cluster.start()
+        await restore(cluster, tmp_path / "backup")
         for n in range(new_records):
             await log.append(b"new %d" % (n + 3))
+        assert await log.confirm_cursor("billing") == 1
         assert (await anext(log.follow(cursor="billing"))).data == b"2"
         if new_records:
             assert [(await anext(each)).data for each in (unharmed, log.follow(3, previous_ns=kept.time_ns))] == [
@@ -185,6 +186,41 @@ async def test_after_a_restore_only_those_who_passed_a_lost_record_are_stopped(t
         resumed = log.follow(5, previous_ns=lost.time_ns)
         assert await outcomes(anext(ahead), anext(resumed), log.save_cursor("billing", lost)) == [LogRewound] * 3
         assert (await log.info()).cursors == {"billing": 1}
+
+
+async def restore(cluster, backup):
+    await cluster.stop("n1")
+    shutil.rmtree(cluster.folder)
+    await cli(cluster, "snapshot", "restore", backup, cluster.folder / "n1")
+    await cluster.start()
+
+
+async def test_a_restored_cursor_serves_nobody_until_it_is_confirmed_and_no_key_comes_again(tmp_path, monkeypatch):
+    # The clock stands still, as the cluster's time does after a clock was ahead. So times alone would repeat keys.
+    monkeypatch.setattr(RaftLoop, "cluster_time_ns", lambda self: 10**18)
+    async with used_from("client", 1) as (cluster, log):
+        await log.append(b"kept", stream="s")
+        await log.save_cursor("billing", 1)
+        await cluster.nodes["n1"].backup(tmp_path / "backup")
+        await log.append(b"lost", stream="s")
+        lost, kept = await anext(log.follow(cursor="billing")), await anext(log.follow(cursor="later"))
+        await restore(cluster, tmp_path / "backup")
+        await (own := cluster.machines["n1"]).append(b"new", stream="s")
+        uses = [anext(own.follow(cursor="billing", stream=each)) for each in (None, "s")]
+        uses += [own.save_cursor("billing", each, rewind=rewind) for each in (2, kept) for rewind in (False, True)]
+        assert await outcomes(*uses, log.save_cursor("later", 2)) == [LogRewound] * 7
+        await cluster.restart("n1")
+        assert await log.info() == LogInfo(1, 2, 7, {"billing": 1}, ["billing"])
+        assert await outcomes(*map(cluster.machines["n1"].confirm_cursor, ["billing"] * 2 + ["no"])) == [1, 1, NotFound]
+        # Someone else has confirmed the cursor, and this consumer's offset still stands for the lost record.
+        assert await outcomes(log.save_cursor("billing", lost.offset)) == [LogRewound]
+        new = await anext(log.follow(cursor="billing"))
+        assert (new.data, new.version, await log.save_cursor("billing", new.offset)) == (b"new", 2, 2)
+        assert (await log.info()).restored_cursors == []
+        await restore(cluster, tmp_path / "backup")
+        await log.append(b"newer")
+        first, newer = await log.read()
+        assert (first, len({lost.key, new.key, newer.key})) == (kept, 3)
 
 
 @simulated
@@ -202,7 +238,7 @@ async def test_followers_that_wait_for_a_quorum_do_not_hold_up_other_reads():
             each.cancel()
 
 
-@pytest.mark.parametrize(("records", "sent"), [([b"a", b"b"], 2), ([bytes(5000)], 0), ([b""] * 1000, 164)])
+@pytest.mark.parametrize(("records", "sent"), [([b"a", b"b"], 2), ([bytes(5000)], 0), ([b""] * 1000, 92)])
 @simulated
 async def test_a_follower_that_has_waited_is_sent_little_and_asks_for_the_rest(records, sent):
     async with used_from("client", 1) as (cluster, log), cluster.client() as client:

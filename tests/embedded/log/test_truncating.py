@@ -9,6 +9,7 @@ import pytest
 
 from fencepost import LogInfo, NotFound, ProposalRejected, RecordsTruncated, StorageError
 from fencepost.embedded.log import tables
+from fencepost.raft.core import id_index
 
 from ...machines.disk.support import pass_time, simulated
 from .support import both, data_of, logs, outcomes, used_from
@@ -67,17 +68,20 @@ async def test_truncated_data_leaves_the_file_although_it_shared_a_row(tmp_path)
 
 @simulated
 async def test_an_id_is_forgotten_once_it_is_truncated_and_not_among_the_newest(monkeypatch):
-    monkeypatch.setattr(tables, "IDS_KEPT", 3)
+    monkeypatch.setattr(tables, "IDS_KEPT", 3000)
+    monkeypatch.setattr(id_index, "RECENT_MIN", 16)
     async with used_from("node", 1) as (_, log):
 
-        async def repeat():
-            return await outcomes(*(log.append(b"x", id=str(n), expected=n) for n in range(6)))
+        async def remembered():
+            found = await outcomes(*(log.append(b"x", id=str(n), expected=0) for n in range(5000)))
+            return [each for each in found if isinstance(each, int)]
 
-        assert await repeat() == [1, 2, 3, 4, 5, 6]
-        await log.truncate(before=3)
-        assert [each for each in await repeat() if isinstance(each, int)] == [3, 4, 5, 6]
-        await log.truncate(before=7)
-        assert [each for each in await repeat() if isinstance(each, int)] == [4, 5, 6]
+        for start in range(0, 5000, 100):
+            await asyncio.gather(*(log.append(b"x", id=str(n)) for n in range(start, start + 100)))
+        await log.truncate(before=251)
+        assert await remembered() == list(range(201, 5001))  # The ids of one proposal go together.
+        await log.truncate(before=5001)
+        assert await remembered() == list(range(2001, 5001))
 
 
 @simulated
@@ -115,5 +119,5 @@ async def test_a_row_that_was_deleted_by_hand_is_an_error_and_not_a_gap(tmp_path
             await log.append(data)
         with closing(sqlite3.connect(tmp_path / "n1.state")) as db, db:
             db.execute("DELETE FROM chunks WHERE last_offset = 2")
-        with pytest.raises(StorageError, match="lacks record 2"):
+        with pytest.raises(StorageError, match="record 2 is missing"):
             await log.read()

@@ -1,0 +1,60 @@
+"""A log of the previous release gets version 2 at ``cluster upgrade``, and its ids move to the index in steps."""
+
+import asyncio
+
+import pytest
+
+from fencepost import LevelTooLow, OperationIdReused
+from fencepost.api.cluster import UpgradeCluster
+from fencepost.api.handlers import levels
+from fencepost.embedded.log import ids
+
+from ...machines.disk.support import pass_time, simulated
+from ...waiting import eventually_async
+from .support import outcomes, used_from
+
+pytestmark = pytest.mark.slow
+
+
+@simulated
+async def test_a_log_keeps_its_records_keys_ids_and_cursors_through_the_upgrade_and_a_failover(monkeypatch):
+    monkeypatch.setattr(ids, "CONVERTED_AT_ONCE", 10)
+    with monkeypatch.context() as patch:
+        patch.setattr(levels, "SUPPORTED_LEVEL", 8)
+        async with used_from("client") as (cluster, log), cluster.client() as client:
+
+            async def repeat():
+                return await asyncio.gather(*(log.append(b"%d" % n, id=f"old-{n}") for n in range(500)))
+
+            async def old_ids():
+                query = "SELECT count(*) FROM ids"
+                return [await node.read(lambda db: db.execute(query).fetchone()[0]) for node in cluster.nodes.values()]
+
+            offsets = await repeat()
+            patch.undo()
+            await log.save_cursor("billing", 7)
+            assert await outcomes(log.append(b"a", stream="s"), log.append(b"b")) == [LevelTooLow, 501]
+            assert (await log.read(stream="s"), await log.confirm_cursor("billing")) == ([], 7)
+            await pass_time(5)
+            records, status = await log.read(), cluster.nodes[await cluster.leader()].status
+            assert (status.machine_version, *status.version_held_back_by.values()) == (
+                1,
+                "waits for `fencepost cluster upgrade`",
+            )
+
+            await client.ask(UpgradeCluster(), leader=True)
+            assert await log.append(b"a", stream="s", expected=0) == 502
+            while (left := await old_ids())[0] == 501:
+                await pass_time(0.01)
+            await cluster.restart(await cluster.leader(), hand_over=False)
+            assert 0 < min(left) < 501
+            assert await repeat() == offsets
+
+            async def is_converted():
+                return await old_ids() == [0, 0, 0]
+
+            await eventually_async(is_converted)
+            assert await repeat() == offsets
+            others = log.append(b"other", id="old-1"), log.append(b"2", id="old-2", stream="s")
+            assert await outcomes(*others) == [OperationIdReused] * 2
+            assert (await log.read(end=501), (await anext(log.follow(cursor="billing"))).offset) == (records, 8)

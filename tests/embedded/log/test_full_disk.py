@@ -1,0 +1,78 @@
+"""Appends are refused while the disk still has room for a truncation. The disks are fakes that count the real file."""
+
+import sqlite3
+from contextlib import closing
+from types import SimpleNamespace
+
+import pytest
+
+from fencepost import LogFull
+from fencepost.embedded.log import machine
+
+from ...machines.disk.support import pass_time, simulated
+from .support import both, outcomes, used_from
+
+pytestmark = pytest.mark.slow
+
+MIB = 1 << 20
+
+
+@pytest.fixture
+def disks(monkeypatch):
+    """The size of each node's disk."""
+    sizes = {}
+
+    def disk_usage(path):
+        total = sizes.get(path.stem, 1000 * MIB)
+        return SimpleNamespace(total=total, free=total - pages_of(path))
+
+    monkeypatch.setattr(machine, "shutil", SimpleNamespace(disk_usage=disk_usage))
+    return sizes
+
+
+def pages_of(path):
+    with closing(sqlite3.connect(f"file:{path}?mode=ro", uri=True)) as db:
+        return db.execute("SELECT page_count * page_size FROM pragma_page_count, pragma_page_size").fetchone()[0]
+
+
+@both
+@simulated
+async def test_a_full_log_refuses_appends_serves_the_rest_and_goes_on_after_a_truncation(place, disks):
+    disks |= dict.fromkeys(["n1", "n2", "n3"], 32 * MIB)
+    async with used_from(place) as (cluster, log):
+        while LogFull not in (ended := await outcomes(*(log.append(bytes(200_000)) for _ in range(10)))):
+            assert all(isinstance(each, int) for each in ended)
+        with pytest.raises(LogFull, match="nearly full on n") as error:
+            await log.append(b"x")
+        assert "truncate" in error.value.next_step
+        last = (await log.info()).last
+        assert 4 * MIB < last * 200_000 < 8 * MIB
+        await cluster.restart(await cluster.leader())
+        assert (await log.save_cursor("c", last), len(await log.read(last))) == (last, 1)
+        await log.truncate(before=last)
+        await pass_time(2)
+        assert await log.append(bytes(1_000_000)) == last + 1
+        assert pages_of(cluster.folder / "n1.state") < 2 * MIB
+
+
+@simulated
+async def test_one_full_follower_stops_no_appends_but_a_majority_does(disks):
+    async with used_from("client") as (cluster, log):
+        first, second = sorted({*cluster.names} - {await cluster.leader()})
+        for change, wanted in (({first: MIB}, 1), ({second: MIB}, LogFull), ({first: 1000 * MIB}, 2)):
+            disks |= change
+            await pass_time(2)
+            assert await outcomes(log.append(b"x")) == [wanted]
+
+
+@simulated
+async def test_the_file_shrinks_only_once_a_truncation_has_ended():
+    async with used_from("node", 1) as (cluster, log):
+        for _ in range(20):
+            await log.append(bytes(1_000_000))
+        for before in range(2, 21):
+            await log.truncate(before=before)
+            await pass_time(0.5)
+        assert pages_of(cluster.folder / "n1.state") > 19 * MIB
+        await pass_time(3)
+        assert pages_of(cluster.folder / "n1.state") < 2 * MIB
