@@ -1,14 +1,26 @@
 """The proposals of a ``Log``, and their results. They are a stored format (docs/formats.md).
 
-Version 1 of the machine has neither ``Convert`` nor the fields ``streams``, ``incarnation``, ``salt`` and ``confirms``.
+Version 1 of the machine takes only ``Truncate`` and the kinds whose names begin with ``First``.
 """
 
-from msgspec import Struct
+from typing import Annotated
 
-from ...api.records import Append, Name, Offset
+from msgspec import Meta, Struct
+
+from ...api.records import APPEND_RECORDS_MAX, Append, Name, Offset
 
 
-class Appends(Struct, tag="append", array_like=True):
+class FirstAppend(Struct, array_like=True, frozen=True, gc=False):
+    id: Name
+    records: Annotated[list[bytes], Meta(min_length=1, max_length=APPEND_RECORDS_MAX)]
+    expected: Offset | None = None
+
+
+class FirstAppends(Struct, tag="append", array_like=True):
+    appends: list[FirstAppend]
+
+
+class Appends(Struct, tag="write", array_like=True):
     appends: list[Append]
     incarnation: Offset = 0
     salt: Offset = 0
@@ -19,21 +31,25 @@ class Truncate(Struct, tag="truncate", array_like=True):
     before: Offset
 
 
-class SetCursor(Struct, tag="cursor", array_like=True):
+class FirstSetCursor(Struct, tag="cursor", array_like=True):
     name: Name
     offset: Offset | None
-    """None deletes the cursor, unless ``confirms`` is set."""
+    """None deletes the cursor."""
     time_ns: Offset = 0
     rewind: bool = False
+
+
+class SetCursor(FirstSetCursor, tag="save"):
     incarnation: Offset = 0
     confirms: bool = False
+    """Whether only to make the cursor valid for this incarnation. ``offset`` is then ignored."""
 
 
 class Convert(Struct, tag="convert", array_like=True):
     """Moves some ids from the table of version 1 into the index."""
 
 
-Change = Appends | Truncate | SetCursor | Convert
+Change = FirstAppends | Appends | Truncate | FirstSetCursor | SetCursor | Convert
 
 
 class Position(Struct, omit_defaults=True):
@@ -42,3 +58,11 @@ class Position(Struct, omit_defaults=True):
     offset: int | None
     last: int
     is_restored: bool = False
+
+
+def in_second_form(change: Change) -> Appends | Truncate | SetCursor | Convert:
+    if isinstance(change, Appends | Truncate | SetCursor | Convert):
+        return change
+    if isinstance(change, FirstAppends):
+        return Appends([Append(each.id, each.records, each.expected) for each in change.appends])
+    return SetCursor(change.name, change.offset, change.time_ns, change.rewind)

@@ -4,32 +4,27 @@ from hashlib import blake2b
 from sqlite3 import Connection
 
 from msgspec import msgpack
-from msgspec.structs import replace
 
 from ...api.records import Append, Appended, AppendStatus
 from ...base.errors import ProposalRejected
 from . import tables
-from .changes import Appends, Change, Position, SetCursor, Truncate
+from .changes import Appends, Change, FirstAppends, FirstSetCursor, Position, SetCursor, Truncate, in_second_form
 
 _FORGET_IDS = f"""DELETE FROM ids WHERE offset < ? AND number <= min(
     (SELECT min(number) FROM ids) + {2 * tables.STEP_RECORDS}, (SELECT max(number) FROM ids) - ?)"""
 
 
 def apply(db: Connection, time_ns: int, change: Change) -> list[Appended] | Position:
-    match change:
-        case Appends() if not any(map(uses_streams, change.appends)):
-            return _append(db, time_ns, change.appends)
-        case Truncate():
-            first = tables.truncate(db, change.before).stop
+    match in_second_form(change) if type(change) in (FirstAppends, FirstSetCursor, Truncate) else None:
+        case Appends(appends):
+            return _append(db, time_ns, appends)
+        case Truncate(before):
+            first = tables.truncate(db, before).stop
             db.execute(_FORGET_IDS, (first, tables.IDS_KEPT))
             return Position(first, tables.head_of(db).last)
-        case SetCursor(confirms=False):
-            return tables.set_cursor(db, replace(change, incarnation=0))
+        case SetCursor() as cursor:
+            return tables.set_cursor(db, cursor)
     raise ProposalRejected("this needs version 2 of the log:  fencepost cluster upgrade")
-
-
-def uses_streams(append: Append) -> bool:
-    return append.streams is not None or type(append.expected) is dict
 
 
 def digest_of(append: Append) -> bytes:

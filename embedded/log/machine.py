@@ -27,7 +27,7 @@ MARGIN_SHARE, MARGIN_BYTES_MIN, MARGIN_BYTES_MAX = 1 / 16, 8 << 20, 256 << 20
 COPIES = 3
 """A record can be on the disk three times: in the Raft log, in the WAL and in the database."""
 
-_APPEND_TAG = b"\xa6append"
+_APPEND_TAGS = b"\xa6append", b"\xa5write"
 
 
 class LogMachine(SqliteMachine[Change, Any]):
@@ -83,7 +83,7 @@ class LogMachine(SqliteMachine[Change, Any]):
 
     def _takes_room(self, proposal: bytes) -> bool:
         envelope = decode_envelope(proposal)
-        return envelope is not None and envelope.command.startswith(_APPEND_TAG, 1)
+        return envelope is not None and envelope.command.startswith(_APPEND_TAGS, 1)
 
     def commit(self, index: int, bookmark: bytes, keep_from: int) -> None:
         super().commit(index, bookmark, keep_from)

@@ -8,6 +8,8 @@ from functools import partial
 from sqlite3 import Connection
 from typing import TYPE_CHECKING, Any
 
+from msgspec.structs import astuple, replace
+
 from ...api.method import TIMEOUT_MAX_S, Empty, Timed
 from ...api.records import (
     OFFSET_MAX,
@@ -33,8 +35,7 @@ from ...client.log.sending import PASSING
 from ...machines.hosts.interface import MachineHost, no_query
 from ...raft.core.level import LevelTooLow
 from ..running_node import RunningNode
-from .changes import Appends, Change, Convert, SetCursor, Truncate
-from .first_version import uses_streams
+from .changes import Appends, Change, Convert, FirstAppend, FirstAppends, FirstSetCursor, SetCursor, Truncate
 from .machine import LogMachine
 from .queries import Found, Limits, find, first_to_keep, info_of, records_of
 from .streams import Glimpse, Tip
@@ -100,7 +101,7 @@ class LogService:
             case ConfirmCursor():
                 return await self._set_cursor(SetCursor(request.name, None, confirms=True), timeout_s)
             case DeleteCursor():
-                await self._propose(SetCursor(request.name, None), timeout_s)
+                await self._propose(FirstSetCursor(request.name, None), timeout_s)
                 return Empty()
         raise TypeError(f"{request!r} is not a request of a log")
 
@@ -109,45 +110,49 @@ class LogService:
     async def _propose(self, change: Change, timeout_s: float) -> Any:
         return (await self._node.propose(change, timeout_s=timeout_s)).result
 
-    async def _time_left_at_version_2(self, timeout_s: float, *, is_needed: bool) -> tuple[float, bool]:
-        """The rest of the timeout, and whether the cluster has version 2. Earlier releases cannot read its fields.
+    async def _catch_up(self, timeout_s: float, *, is_needed: bool) -> float:
+        """Learn whether the cluster has version 2, if this node lacks it. Returns the rest of the timeout.
 
-        A node that is behind would not know, so it first catches up. Before the first restore the new fields change
-        nothing, so it then does that only if the version ``is_needed``.
+        Before the first restore, a proposal of version 1 does the same, unless the newer one ``is_needed``.
         """
-        now = asyncio.get_running_loop().time
-        deadline = now() + timeout_s
-        if self._machine.state is None and (is_needed or self._incarnation > 1):
-            await self._node.read(no_query, timeout_s=timeout_s)
-        return max(deadline - now(), 0.001), self._machine.state is not None
+        if self._machine.state is not None or not (is_needed or self._incarnation > 1):
+            return timeout_s
+        deadline = (now := asyncio.get_running_loop().time)() + timeout_s
+        await self._node.read(no_query, timeout_s=timeout_s)
+        return max(deadline - now(), 0.001)
 
     async def _append(self, appends: list[Append], timeout_s: float) -> Any:
         if self._machine.state is None:
-            has_streams = any(map(uses_streams, appends))
-            timeout_s, has_version = await self._time_left_at_version_2(timeout_s, is_needed=has_streams)
-            if has_streams and not has_version:
-                raise self._too_early("a stream")
-            if not has_version:
-                return await self._propose(Appends(appends), timeout_s)
+            first = [
+                FirstAppend(each.id, each.records, each.expected)
+                for each in appends
+                if each.streams is None and not isinstance(each.expected, dict)
+            ]
+            timeout_s = await self._catch_up(timeout_s, is_needed=len(first) < len(appends))
+            if self._machine.state is None:
+                if len(first) < len(appends):
+                    raise self._too_early()
+                return await self._propose(FirstAppends(first), timeout_s)
         return await self._propose(Appends(appends, self._incarnation, self._salt), timeout_s)
 
     async def _set_cursor(self, change: SetCursor, timeout_s: float) -> CursorSaved:
-        timeout_s, has_version = await self._time_left_at_version_2(timeout_s, is_needed=change.confirms)
-        if has_version:
-            change.incarnation = self._incarnation
+        timeout_s = await self._catch_up(timeout_s, is_needed=change.confirms)
+        if self._machine.state is not None:
+            position = await self._propose(replace(change, incarnation=self._incarnation), timeout_s)
         elif change.confirms:  # No cursor counts as restored yet.
             info = await self._node.read(partial(info_of, self._incarnation), timeout_s=timeout_s)
             return CursorSaved(info.cursors.get(change.name), info.last)
-        position = await self._propose(change, timeout_s)
+        else:
+            position = await self._propose(FirstSetCursor(*astuple(change)[:4]), timeout_s)
         return CursorSaved(position.offset, position.last, position.is_restored)
 
-    def _too_early(self, what: str) -> FencepostError:
+    def _too_early(self) -> FencepostError:
         server = self._running.server
         if server.levels.level >= STREAMS_LEVEL and server.verdicts is not None:
             reasons = "".join(f"; {node} {why}" for node, why in server.verdicts.gate.status().held_back_by.items())
-            return Busy(f"{what} needs version 2 of the log{reasons}", next_step="fencepost machine status")
+            return Busy(f"a stream needs version 2 of the log{reasons}", next_step="fencepost machine status")
         return LevelTooLow(
-            f"{what} needs feature level {STREAMS_LEVEL}, and the cluster has level {server.levels.level}",
+            f"a stream needs feature level {STREAMS_LEVEL}, and the cluster has level {server.levels.level}",
             next_step="once every member runs this release:  fencepost cluster upgrade",
         )
 

@@ -9,7 +9,7 @@ from xxhash import xxh3_64_intdigest as hash_of
 
 from ...api.records import Append, Appended, AppendStatus
 from . import first_version, tables
-from .changes import Appends, Change, Convert, Position, SetCursor, Truncate
+from .changes import Appends, Change, Convert, Position, SetCursor, Truncate, in_second_form
 from .ids import AppendIds, Earlier
 from .streams import Tips
 
@@ -26,7 +26,7 @@ class State:
 
     def apply(self, time_ns: int, change: Change) -> list[Appended] | Position:
         db = self._db
-        match change:
+        match change := in_second_form(change):
             case Appends():
                 return self._append(time_ns, change)
             case SetCursor():

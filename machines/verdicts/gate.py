@@ -82,7 +82,9 @@ class ProgramGate(Part):
             return False  # The first proposal waits until the log has recorded the members' program.
         if self._lacking[0] is not admitted or self._lacking[1] != self._peers.handshakes:
             self._lacking = admitted, self._peers.handshakes, self._lacking_features(admitted)
-        if self._lacking[2] and (envelope := decode_envelope(proposal)):
+        # Our own version implies its kinds, so a member that fails between the two records holds nothing back.
+        is_implied = self._program.is_ours and self.version >= self._program.version
+        if self._lacking[2] and not is_implied and (envelope := decode_envelope(proposal)):
             self._check_features(envelope.command)
         if self._staging.version < self._program.version and self.is_rising():
             raise Busy("the state machine is being migrated")

@@ -36,7 +36,7 @@ effects.credit.sql = "INSERT INTO entries VALUES (:operation_id)"
 effects.credit.on_end = {resource = "ledger", effect = "settle"}
 effects.settle.sql = "INSERT INTO endings VALUES (:command_id)"
 """
-DEFINITIONS = {"server": LEDGER + SOURCE, "machine": "", "store": "", "outbox": SOURCE}
+DEFINITIONS = {"server": LEDGER + SOURCE, "machine": "", "store": "", "log": "", "outbox": SOURCE}
 ROWS_AHEAD = 16
 
 
@@ -171,8 +171,9 @@ def init_source(cluster):
 )
 async def test_rolling_upgrade_under_load_raises_no_alarm(make_cluster, released, kind, level):
     """A server takes rows from a source, and has a follow-up for each. An embedding program has callers on every node,
-    and a machine in memory, a store that gets endings, or an outbox with a source and follow-ups. Once the level has
-    risen, the store also uses a timer and the time in SQL, and applies on the leader. The machines go back once.
+    and a machine in memory, a store that gets endings, a log, or an outbox with a source and follow-ups. Once the level
+    has risen, the log has streams, and the store uses a timer and the time in SQL, and applies on the leader. The
+    machines go back once.
     """
     new = node_command() if kind == "server" else (sys.executable, "-P", str(PROGRAM), kind, str(os.getpid()))
     old_cli, has_source = released(node_command()), kind in ("server", "outbox")
@@ -196,6 +197,12 @@ async def test_rolling_upgrade_under_load_raises_no_alarm(make_cluster, released
         await stores_end_alike(cluster)
     names += acknowledged(cluster.folder)
     assert len(names) > 100
+    if kind == "log":
+        async with cluster.client() as client:
+            records = await client.log().read()
+        counts = Counter(record.data.decode() for record in records)
+        assert {counts[name] for name in names} == {1}
+        assert {(record.data.startswith(b"new-"), record.version) for record in records} == {(False, 0), (True, 1)}
     if has_source:
         counts = Counter(executed(cluster.folder))
         assert {counts[name] for name in names} == {1}
@@ -206,4 +213,5 @@ async def test_rolling_upgrade_under_load_raises_no_alarm(make_cluster, released
     alarms = [line for line in lines if line.get("level") not in ("info", "warning") or re.search(ALARM, line["event"])]
     assert alarms == []
     warnings = Counter(line["event"].split()[0] for line in lines if line["level"] == "warning")
+    assert "command_fields_dropped" not in warnings
     print(f"{len(names):,} acknowledged, {checks.result()} strict checks, {len(lines):,} log lines; {dict(warnings)}")

@@ -1,7 +1,8 @@
 """An embedding program that keeps its own cluster busy until SIGTERM. It runs on the previous release too.
 
-Its arguments are ``machine``, ``store`` or ``outbox`` and, last, the node's file. It lists what was acknowledged.
-A store uses what needs feature level 7 once the file ``upgraded`` exists. No program proposes once ``quiet`` exists.
+Its arguments are ``machine``, ``store``, ``log`` or ``outbox`` and, last, the node's file. It lists what was
+acknowledged. Once the file ``upgraded`` exists, a store uses what needs feature level 7, and a log uses streams. No
+program proposes once ``quiet`` exists.
 """
 
 import asyncio
@@ -98,7 +99,12 @@ def store(database: sqlite3.Connection, context: fencepost.ApplyContext, command
     return database.execute("SELECT count(*) FROM letters WHERE rowid = ? AND name = ?", [row, command]).fetchone()[0]
 
 
+log = fencepost.Log(CONFIGURATION.with_suffix(".records"))
+
+
 def make_node(kind, tally):
+    if kind == "log":
+        return fencepost.Node(CONFIGURATION, log)
     if kind == "outbox":
         return fencepost.Node(CONFIGURATION, outbox=outbox)
     if kind == "machine":
@@ -116,6 +122,12 @@ async def propose(node, name):
     assert (await node.propose(name, id=name)).result == 1
 
 
+async def append(name):
+    offset = await log.append(name.encode(), id=name, **{"stream": name, "expected": 0} if "new-" in name else {})
+    await log.save_cursor(CONFIGURATION.stem, offset)
+    return offset
+
+
 async def main(kind):
     stopping = asyncio.Event()
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stopping.set)
@@ -126,11 +138,15 @@ async def main(kind):
             if kind == "machine":
                 earlier = ACKNOWLEDGED.read_text().split()
                 assert await node.read(lambda: all(tally.counts[name] == 1 for name in earlier), timeout_s=120)
+            if kind == "log":
+                offsets = {record.data.decode(): record.offset for record in await log.read(timeout_s=120)}
+                earlier = ACKNOWLEDGED.read_text().split()[::10]
+                assert await asyncio.gather(*map(append, earlier)) == [offsets[name] for name in earlier]
             while not stopping.is_set():
                 prefix = "new-" if CONFIGURATION.with_name("upgraded").exists() else ""
                 count = 0 if CONFIGURATION.with_name("quiet").exists() else 4
                 names = [prefix + uuid.uuid4().hex for _ in range(count)]
-                await asyncio.gather(*map(submit if kind == "outbox" else partial(propose, node), names))
+                await asyncio.gather(*map({"outbox": submit, "log": append}.get(kind, partial(propose, node)), names))
                 print(*names, file=acknowledged)
                 with suppress(TimeoutError):
                     await asyncio.wait_for(stopping.wait(), 0.1)

@@ -8,12 +8,24 @@ from fencepost import LevelTooLow, OperationIdReused
 from fencepost.api.cluster import UpgradeCluster
 from fencepost.api.handlers import levels
 from fencepost.embedded.log import ids
+from fencepost.machines.applying.features import Features
 
 from ...machines.disk.support import pass_time, simulated
 from ...waiting import eventually_async
 from .support import outcomes, used_from
 
 pytestmark = pytest.mark.slow
+
+
+@simulated
+async def test_appends_go_on_if_a_member_is_away_before_the_log_has_admitted_the_new_kinds(monkeypatch):
+    monkeypatch.setattr(levels, "SUPPORTED_LEVEL", 8)
+    monkeypatch.setattr(Features, "lacking", lambda self, admitted: frozenset({"<'write'>"}))
+    async with used_from("client") as (cluster, log), cluster.client() as client:
+        await log.append(b"old")
+        monkeypatch.setattr(levels, "SUPPORTED_LEVEL", 9)
+        await client.ask(UpgradeCluster(), leader=True)
+        assert await log.append(b"new", stream="s", timeout_s=5) == 2
 
 
 @simulated

@@ -1,4 +1,4 @@
-"""The indexes of ids and streams against a model. Their limits are small, so that they are often stored and reloaded."""
+"""The indexes of ids and streams against a model. With small limits, they are often stored and reloaded."""
 
 import random
 from collections import defaultdict
@@ -10,7 +10,7 @@ import pytest
 from fencepost import ApplyContext
 from fencepost.api.records import Append, Appended, AppendStatus, ReadRecords
 from fencepost.embedded.log import ids, queries, streams, tables
-from fencepost.embedded.log.changes import Appends, Convert, Truncate
+from fencepost.embedded.log.changes import Appends, Convert, FirstAppend, FirstAppends, Truncate
 from fencepost.embedded.log.machine import LogMachine
 from fencepost.raft.core import id_index
 
@@ -95,15 +95,18 @@ def test_a_replica_that_keeps_restarting_has_the_answers_of_the_model_and_the_ro
             assert restless.apply(change) == result
             return result
 
+        def proposal_of(appends):
+            return Appends(appends) if step >= 0 else FirstAppends([FirstAppend(x.id, x.records) for x in appends])
+
         for step in range(-20, 250):
             if step == 0:
                 apply(None)
             appends = [model.new_append(chance, step >= 0) for _ in range(chance.randint(1, 6))]
-            assert apply(Appends(appends)) == [model.append(each) for each in appends]
+            assert apply(proposal_of(appends)) == [model.append(each) for each in appends]
             kept = [each for n, each in enumerate(reversed(model.ids.values())) if n < 100 or each[0] >= model.first]
             offset, earlier = chance.choice(kept)
             repeats = [earlier, Append(earlier.id, [b"other"])]
-            assert apply(Appends(repeats)) == [Appended(AppendStatus(n), offset) for n in (1, 3)]
+            assert apply(proposal_of(repeats)) == [Appended(AppendStatus(n), offset) for n in (1, 3)]
             if step < 0:
                 continue
             if step % 3 == 0:

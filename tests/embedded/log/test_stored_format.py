@@ -25,6 +25,7 @@ def test_the_proposals_of_version_1_have_these_results_and_rows(tmp_path):
         ],
         1,
     ):
+        assert proposals.encode(proposals.decode(proposal)) == proposal
         assert results.encode(log.apply(ApplyContext(index, 1, 7), proposals.decode(proposal))) == result
     log.commit(3, b"", 0)
     with log.view() as db:
@@ -50,10 +51,10 @@ def test_the_proposals_of_version_2_have_these_bytes_results_and_rows(tmp_path):
         ["d", [b"w"], None, None],
     ]
     for proposal, result in [
-        (["append", appends, 3, 99], [[0, 32, ""], [0, 34, ""], [2, 1, "t"], [0, 35, ""]]),
-        (["cursor", "c", 1, 7, False, 3, False], {"offset": 1, "last": 35}),
-        (["cursor", "c", 2, 7, False, 4, False], {"offset": None, "last": 35, "is_restored": True}),
-        (["cursor", "c", None, 0, False, 4, True], {"offset": 1, "last": 35}),
+        (["write", appends, 3, 99], [[0, 32, ""], [0, 34, ""], [2, 1, "t"], [0, 35, ""]]),
+        (["save", "c", 1, 7, False, 3, False], {"offset": 1, "last": 35}),
+        (["save", "c", 2, 7, False, 4, False], {"offset": None, "last": 35, "is_restored": True}),
+        (["save", "c", None, 0, False, 4, True], {"offset": 1, "last": 35}),
         (["convert"], {"offset": 1, "last": 35}),
     ]:
         assert proposals.encode(change := proposals.decode(encode(proposal))) == encode(proposal)
