@@ -69,7 +69,7 @@ async def measure_library(
             stack.callback(nodes[-1].kill)
 
         async def by_role() -> dict[str, asyncio.subprocess.Process] | None:
-            found = {await ask(node, "role"): node for node in nodes}
+            found = {await ask(node, "role", timeout_s=600): node for node in nodes}  # A node may fill its state first.
             return found if set(found) == set(ROLES) else None
 
         rates, written = {}, 0

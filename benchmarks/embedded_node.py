@@ -28,6 +28,7 @@ from fencepost.server.config.cluster_files import client_address
 VALUE = b"v" * 200
 KEY = "k" * 16
 SPREAD_KEYS = STREAMS = 100_000
+FILLED_APPENDS = 1_000_000
 BAD_KEY, BAD_EVERY = "bad", 100
 PUT = "INSERT INTO store VALUES (?, ?, 1) ON CONFLICT (key) DO UPDATE SET value = excluded.value, puts = puts + 1"
 
@@ -148,22 +149,23 @@ async def serve_shop(variants: list[str], settings: NodeSettings) -> None:
 
 
 async def serve_log(variants: list[str], settings: NodeSettings) -> None:
-    """The variants are "rising" or "random" ids, "streams", and appends through a "client"."""
+    """The variants are "random" ids, "streams", a log that is "filled" first, and appends through a "client"."""
     # These are imported here, because `--beside` also runs this file with releases that have no Log.
     from fencepost import Log
     from fencepost.embedded.log.tables import records_from
 
     def write() -> Awaitable[int]:
-        name = f"payment-{settings.node_id}-{next(writes)}" if "rising" in variants else None
         stream = f"account-{random.randrange(STREAMS)}" if "streams" in variants else None
-        return appender.append(VALUE, stream=stream, id=uuid.uuid4() if "random" in variants else name)
+        return appender.append(VALUE, stream=stream, id=uuid.uuid4() if "random" in variants else None)
 
     def written(db: sqlite3.Connection) -> int:
-        return sum(data == VALUE for _, _, data in records_from(db, 1))
+        return sum(data == VALUE for _, _, data in records_from(db, filled + 1))
 
-    log, writes = Log(f"{settings.data_dir}.db"), itertools.count(1)
+    log, filled = Log(f"{settings.data_dir}.db"), FILLED_APPENDS if "filled" in variants else 0
     async with Node(settings, log) as node, Client([settings.client]) as client:
         appender = client.log() if "client" in variants else log
+        for _ in range(filled // 1000 if settings.node_id == "n1" else 0):
+            await asyncio.gather(*(write() for _ in range(1000)))
         await obey(node, written, write=write)
 
 

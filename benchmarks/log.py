@@ -4,7 +4,8 @@
 
 The method is that of benchmarks.embedded: three processes each, records of 200 bytes, one record for each call, and a
 count of the acknowledged records on every node afterwards. The log is called inside a node's process, except in the
-row "Client". Its ids are absent, rising as "payment-7" is, or random UUIDs. Ratios are taken within each round.
+row "Client". In the rows "streams", each append has a random UUID as its id, and goes to one of 100,000 streams. A log
+that is "filled" has had a million such appends before. Ratios are taken within each round.
 
 The log and etcd sync every write. JetStream does not by default, and from version 2.10 it is also measured with
 ``sync_interval: always``. Its messages have random ids, and are sent to the stream's leader.
@@ -27,9 +28,9 @@ from benchmarks.rounds import alternate, machine, spread
 
 ROWS = {
     "no ids": "log",
-    "rising ids": "log-rising",
-    "random ids": "log-random",
-    "Client, rising ids": "log-rising-client",
+    "streams": "log-random-streams",
+    "streams, filled": "log-random-streams-filled",
+    "streams, Client": "log-random-streams-client",
 }
 
 

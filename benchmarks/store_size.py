@@ -7,8 +7,8 @@ is then killed and started again, and timed from the start of its process to its
 turns at that, and their files stay in the page cache. Then a fourth node is added as a voter while 64 callers write
 with ids, and every node must have every put.
 
-With --log, each put is an append of 20 records of 200 bytes, with a random id. Before the fourth node is added, the
-leader reads single records at random offsets, linearizably.
+With --log, each put appends one record of 200 bytes, with a random id, to one of a million streams, and 1,024 callers
+fill the log. Before the fourth node is added, the leader reads random records and their streams, linearizably.
 
 Memory is the highest peak of any process, and a turn is the most processor time that any loop took between two polls.
 Both cover all of these steps, and the scans of the rows that each start causes. The run needs Linux, and free space of
@@ -133,7 +133,7 @@ def show(rows: list[dict[str, Any]]) -> None:
             f"  elections after the first     {row['elections']}"
         )
         if row["reads_ms"]:
-            print(f"  a read in each third          {', '.join(f'{each:.2f}' for each in row['reads_ms'])} ms")
+            print(f"  a read of a record, a stream  {', '.join(f'{each:.2f}' for each in row['reads_ms'])} ms")
 
 
 def main() -> None:

@@ -19,6 +19,7 @@ from fencepost import Log, Node, NodeSettings
 CALLERS = 64
 ROW_BYTES = 4000
 READS = 300
+STREAMS = 1_000_000
 
 
 class TurnMeter(selectors.DefaultSelector):
@@ -49,32 +50,33 @@ class Store:
 
 
 class Records:
-    """A put is one append. A long value is cut into records."""
+    """A put appends one record to one of the streams, which take turns at first, and are then chosen at random."""
 
     def __init__(self, settings: NodeSettings, path: Path) -> None:
-        self._log = Log(path)
+        self._log, self._turns = Log(path), iter(range(STREAMS))
         self.node = Node(settings, self._log)
 
     async def put(self, key: str, value: bytes, id: uuid.UUID | None) -> None:
-        records = (value[at : at + len(VALUE)] for at in range(0, len(value), len(VALUE)))
-        await self._log.append(*records, id=id)
+        await self._log.append(value, stream=f"account-{next(self._turns, random.randrange(STREAMS))}", id=id)
 
     async def has_last_put(self) -> bool:
         return [record.data for record in await self._log.read((await self._log.info()).last)] == [VALUE]
 
     async def count(self) -> int:
-        return await self.node.read(lambda db: db.execute("SELECT count(*) FROM ids").fetchone()[0], timeout_s=600)
+        query = "SELECT max(number) FROM appends"
+        return await self.node.read(lambda db: db.execute(query).fetchone()[0], timeout_s=600)
 
     async def reads_ms(self) -> list[float]:
-        """The median time to read a record from each third of the log. The thirds take turns."""
-        third, times = (await self._log.info()).last // 3, [list[float]() for _ in range(3)]
+        """The median time to read a record at a random offset, and then all of its stream."""
+        last, times = (await self._log.info()).last, [list[float](), list[float]()]
         for _ in range(READS):
-            for part, taken in enumerate(times):
-                offset, began = part * third + random.randint(1, third), time.perf_counter()
-                [record] = await self._log.read(offset, 1)
-                taken.append((time.perf_counter() - began) * 1e3)
-                if record.offset != offset:
-                    raise RuntimeError(f"a read at {offset} gave record {record.offset}")
+            offset, began = random.randint(1, last), time.perf_counter()
+            [record] = await self._log.read(offset, 1)
+            between, history = time.perf_counter(), await self._log.read(stream=record.stream)
+            times[0].append((between - began) * 1e3)
+            times[1].append((time.perf_counter() - between) * 1e3)
+            if record.offset != offset or history[record.version - 1] != record:
+                raise RuntimeError(f"a read at {offset} gave record {record.offset}, or its stream lacks that")
         return [statistics.median(each) for each in times]
 
 
@@ -83,10 +85,11 @@ async def fill(state: Store | Records, size: int, with_ids: bool) -> int:
         for number in numbers:
             await state.put(f"{number:016}", value, uuid.uuid4() if with_ids else None)
 
-    numbers, value = iter(range(size // ROW_BYTES)), os.urandom(ROW_BYTES)
-    await asyncio.gather(*(caller() for _ in range(CALLERS)))
+    row_bytes, callers = (len(VALUE), 16 * CALLERS) if isinstance(state, Records) else (ROW_BYTES, CALLERS)
+    numbers, value = iter(range(size // row_bytes)), os.urandom(row_bytes)
+    await asyncio.gather(*(caller() for _ in range(callers)))
     await state.put(KEY, VALUE, uuid.uuid4() if with_ids else None)
-    return size // ROW_BYTES + 1
+    return size // row_bytes + 1
 
 
 async def add_under_writes(state: Store | Records, name: str, address: str) -> dict[str, float]:
