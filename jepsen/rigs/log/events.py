@@ -12,7 +12,7 @@ from typing import Literal
 
 from msgspec import DecodeError, Struct, json
 
-Result = Literal["appended", "conflict", "refused", "unknown"]
+Result = Literal["appended", "conflict", "refused", "too early", "unknown"]
 
 
 class _Event(Struct, tag=True, frozen=True):
@@ -27,6 +27,10 @@ class Appending(_Event, frozen=True):
     records: int
     has_id: bool = False
     expected: int | None = None
+    streams: tuple[str, ...] = ()
+    """The stream of each record, if they have streams."""
+    versions: dict[str, int] = {}
+    """The versions that streams must have."""
 
     def data(self, position: int) -> str:
         return f"{self.name}/{position}"
@@ -38,6 +42,9 @@ class Answered(_Event, frozen=True):
     name: str
     result: Result
     offset: int = 0
+    stream: str = ""
+    """After a conflict in a stream, this and ``version`` stand in place of ``offset``."""
+    version: int = 0
 
 
 class Reading(_Event, frozen=True):
@@ -48,15 +55,38 @@ class Reading(_Event, frozen=True):
     cursor: str = ""
 
 
+class Selecting(_Event, frozen=True):
+    """A call of ``read`` or ``follow`` for a stream, or for a part of the whole log. A 0 stands for the default."""
+
+    reader: str
+    stream: str
+    start: int = 0
+    end: int = 0
+    limit: int = 0
+    since_ns: int = 0
+    backwards: bool = False
+    cursor: str = ""
+
+
+class Measured(_Event, frozen=True):
+    """The answer of ``version``. Its question is a ``Selecting``."""
+
+    reader: str
+    version: int
+
+
 class Got(_Event, frozen=True):
     reader: str
     offset: int
     time_ns: int
     data: str
+    key: str
+    stream: str = ""
+    version: int = 0
 
 
 class ReadAll(_Event, frozen=True):
-    """A ``read`` without a limit has returned."""
+    """A ``read`` has returned."""
 
     reader: str
 
@@ -90,13 +120,68 @@ class Truncated(_Event, frozen=True):
     first: int
 
 
+class Leveled(_Event, frozen=True):
+    """The cluster begins below the feature level of streams, or has been upgraded to it."""
+
+    has_streams: bool
+
+
+class BackingUp(_Event, frozen=True):
+    """The backup is asked for."""
+
+
+class Restored(_Event, frozen=True):
+    """What the restored log holds. All earlier users have ended, and no later one has begun."""
+
+    first: int
+    last: int
+    cursors: dict[str, int]
+
+
+class Rewound(_Event, frozen=True):
+    """``LogRewound`` was raised to ``reader``, or else by the user's last save of the cursor."""
+
+    cursor: str
+    call: Literal["follow", "record", "offset"]
+    reader: str = ""
+
+
+class Confirming(_Event, frozen=True):
+    cursor: str
+
+
+class Confirmed(_Event, frozen=True):
+    cursor: str
+    stands: int
+
+
 class Failed(_Event, frozen=True):
     """The user has met an error that no fault explains."""
 
     error: str
 
 
-Event = Appending | Answered | Reading | Got | ReadAll | Gone | Saving | Saved | Truncating | Truncated | Failed
+Event = (
+    Appending
+    | Answered
+    | Reading
+    | Selecting
+    | Measured
+    | Got
+    | ReadAll
+    | Gone
+    | Saving
+    | Saved
+    | Truncating
+    | Truncated
+    | Leveled
+    | BackingUp
+    | Restored
+    | Rewound
+    | Confirming
+    | Confirmed
+    | Failed
+)
 
 
 class Journal:

@@ -2,8 +2,8 @@
 
 from collections.abc import Iterable
 
-from ....client.log import sending
-from ....embedded.log import queries, tables
+from ....client.log import reading, sending
+from ....embedded.log import ids, queries, state, streams, tables
 from ....embedded.log.log import Log
 from ...proof.mutants.mutant import Mutant, mutants_of
 from .rules import History
@@ -12,10 +12,14 @@ from .simulated import run
 _mutant = mutants_of("log")
 
 MUTANTS = (
-    _mutant("ids are not looked up", tables._append, "known.get(each.id)", "None"),
-    _mutant("a condition is not checked", tables._append, "each.expected != last", "False"),
-    _mutant("a truncation goes one too far", tables._truncate, "before - first", "before - first + 1"),
-    _mutant("a consumer resumes one too late", queries.empty_page_of, "saved[0] + 1", "saved[0] + 2"),
+    _mutant("ids are not looked up", ids.AppendIds.known, "self.get(each.id)", "None"),
+    _mutant("a condition is not checked", state.State._conflict, "append.expected == last", "True"),
+    _mutant("an expected version is ignored", state.State._conflict, "!= expected", "< 0"),
+    _mutant("a restart loses tips", streams.Tips.__init__, "self._stored_to + 1", "frozen_to + 1"),
+    _mutant("a restored cursor is not noticed", tables.is_restored, "< incarnation", "< 0"),
+    _mutant("a key is only the offset", reading.decoded, "each.time_ns ^ each.salt", "0"),
+    _mutant("a truncation goes one too far", tables.truncate, "before - first", "before - first + 1"),
+    _mutant("a consumer resumes one too late", queries.find, "else after + 1", "else after + 2"),
     _mutant(
         "a follower skips a record after an error",
         sending.Sender.ask,

@@ -11,14 +11,22 @@ from .events import Journal
 from .users import Users
 
 PAUSE_S = 0.15
+STATE_FILE = "events.db"
+WAIT_FILE = "users-wait"
+"""The users do not begin while the folder has this file."""
 
 
 def main() -> None:
     asked = arguments()
-    log = Log(asked.state / "events.db")
+    log = Log(asked.state / STATE_FILE)
     users = Users(log, asked.config.stem, str(os.getpid()), Journal(asked.config.parent).write, PAUSE_S)
 
     async def answer(_request: Any) -> None:
         await users.end_appends()
 
-    asyncio.run(serve(Node(asked.config, log), asked.port, answer, beside=users.run))
+    async def use() -> None:
+        while (asked.config.parent / WAIT_FILE).exists():  # noqa: ASYNC110 - another process deletes it
+            await asyncio.sleep(0.05)
+        await users.run()
+
+    asyncio.run(serve(Node(asked.config, log), asked.port, answer, beside=use))

@@ -14,7 +14,7 @@ def test_simulated_seeds_pass_and_reach_everything():
     outcomes = [simulated.run(seed, History()) for seed in (3, 4)]
     assert [each.violations for each in outcomes] == [[], []]
     counts = sum((each.counts for each in outcomes), Counter())
-    assert list(check_coverage(counts, simulated.FAULTS, [simulated.CLIENT])) == []
+    assert list(check_coverage(counts, [*simulated.FAULTS, "upgrades"], [simulated.CLIENT])) == []
 
 
 @pytest.mark.slow
