@@ -35,7 +35,8 @@ def find(request: ReadRecords, incarnation: int, glimpse: Callable[[], Glimpse],
     if request.cursor and not request.start:
         for row in db.execute("SELECT * FROM cursors WHERE name = ?", (request.cursor,)).fetchall():
             after, restored = row[1], is_restored(row, incarnation)
-    since = _offset_at(db, head, request.since_ns) if request.since_ns else 0
+    # An earlier time must not hide that ``start`` is truncated.
+    since = _offset_at(db, head, request.since_ns) if request.since_ns > head.truncated_ns else 0
     if not request.stream:
         start = max(request.start or (head.first if after is None else after + 1), since)
         return Found(RecordPage(head.first, head.last, start, time_of(db, head, start - 1), [], incarnation, restored))

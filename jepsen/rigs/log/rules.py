@@ -256,9 +256,9 @@ class History:
         for offset, record in sorted(self._records.items()):
             places[record.data].append(offset)
         yield from self._check_records(places)
-        yield from self._check_order()
         began = {each.call.data(at): each.began for each in self._appends.values() for at in range(each.call.records)}
         streams = Streams(self._records, began, last)
+        yield from self._check_order(streams)
         yield from streams.check_versions()
         for append in self._appends.values():
             yield from self._check_append(append, places, streams, last)
@@ -306,16 +306,18 @@ class History:
         if call.expected not in (None, start - 1):
             yield f"{call.name} expected {call.expected}, but is at offset {start}"
 
-    def _check_order(self) -> Iterator[str]:
+    def _check_order(self, streams: Streams) -> Iterator[str]:
         """Check that the appends of one event loop took effect in the order of their calls.
 
-        An append with an unknown outcome is skipped, because it may take effect at any later time.
+        An append with an unknown outcome is skipped, because it may take effect at any later time. One may also be
+        overtaken while it expects more than there is: it conflicts, that answer is lost, and its retry succeeds.
         """
         latest: dict[str, Answered] = {}
         for append in self._appends.values():
             if append.answers and (answer := append.answers[0]).result == "appended":
                 if (earlier := latest.get(answer.user)) and earlier.offset > answer.offset:
-                    yield f"{answer.name} has overtaken {earlier.name}, which was called earlier on the same loop"
+                    if not streams.is_ahead(self._appends[earlier.name].call, answer.offset - append.call.records):
+                        yield f"{answer.name} has overtaken {earlier.name}, which was called earlier on the same loop"
                 latest[answer.user] = answer
 
 

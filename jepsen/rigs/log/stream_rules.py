@@ -56,6 +56,11 @@ class Streams:
     def _version_at(self, stream: str, offset: int) -> int:
         return bisect_right(self._offsets[stream], offset)
 
+    def is_ahead(self, call: Appending, offset: int) -> bool:
+        """Whether the call is known to expect more than the log had up to this offset."""
+        versions = call.versions.items() if offset <= self._known else ()
+        return (call.expected or 0) > offset or any(each > self._version_at(name, offset) for name, each in versions)
+
     def check_versions(self) -> Iterator[str]:
         for offset in self._offsets[""]:
             record = self._records[offset]

@@ -135,6 +135,10 @@ async def test_a_truncation_resets_no_version_also_after_a_restart():
         with pytest.raises(RecordsTruncated, match="version 1 of stream 'a'") as error:
             await log.read(1, stream="a")
         assert error.value.first == 71
+        early = datetime(2000, 1, 1, tzinfo=UTC)
+        assert (
+            await outcomes(*(log.read(1, stream=each, since=early) for each in (None, "a"))) == [RecordsTruncated] * 2
+        )
         assert await outcomes(anext(log.follow(stream="a", cursor="behind"))) == [RecordsTruncated]
         assert (await anext(log.follow(stream="a", cursor="past"))).data == b"kept"
         assert await outcomes(*(log.append(b"new", stream="b", expected=n) for n in (0, 1))) == [OffsetConflict, 73]

@@ -181,6 +181,7 @@ ALLOWED = {
     "the caller is killed": call("a") + read("a/0"),
     "only the repeat is refused": call("a") * 2 + answer("a", "unknown") + answer("a", "refused") + read("a/0"),
     "a repeat gets its first offset": appended("a", 1) + appended("b", 2) + appended("a", 1),
+    "a retry finds what it expects": call("a", expected=1) + appended("b", 1) + answer("a", "appended", 2),
     "loops differ": call("a") + call("b", user="n2") + answer("a", "appended", 2) + answer("b", "appended", 1, "n2"),
     "an unanswered save counts": [*THREE, *saved(1), Saving("n1", "c", 2), *read("a/2", start=3, cursor="c")],
     "an unanswered truncation counts": [Truncating("n1", 3), *read(), Gone("n2", "r", 3)],
