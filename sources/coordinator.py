@@ -225,7 +225,8 @@ class SourceCoordinator(LoopObserver):
         if self._runtime is None:
             loop = asyncio.get_running_loop()
             new_loop = type(loop) if type(loop).__module__ == "uvloop" else asyncio.new_event_loop
-            self._runtime = LoopRuntime(loop, new_loop=new_loop)
+            # Virtual time would not wait for a thread, so a simulated run would not repeat.
+            self._runtime = LoopRuntime(loop, loop if getattr(loop, "simulated", False) else None, new_loop=new_loop)
         return self._runtime
 
     def _start(self, name: str, tenure: Leadership) -> None:

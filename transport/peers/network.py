@@ -103,7 +103,8 @@ class PeerTransport:
         self._links: dict[str, PeerLink] = {}
         self._leaving: list[DialledConnection] = []
         """Connections to former peers that are still sending their buffered data."""
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks: dict[asyncio.Task[None], None] = {}
+        """A set would cancel them in the order of their addresses, and a simulated run would not repeat."""
         self._arrived: dict[str, PeerConnection] = {}
         self._turned_away: dict[str, AcknowledgedLost] = {}
         """For each peer that must be refused: the error to send in reply to its next handshake."""
@@ -156,12 +157,12 @@ class PeerTransport:
         self._links[peer] = link
         if peer in self._arrived:
             link.hello = self._arrived[peer].hello
-        self._tasks.add(link.task)
+        self._tasks[link.task] = None
         link.task.add_done_callback(self._task_ended)
         return link
 
     def _task_ended(self, task: asyncio.Task[None]) -> None:
-        self._tasks.discard(task)
+        self._tasks.pop(task, None)
         if task.cancelled():
             return
         # A link task only ends by cancellation; anything else is a bug.

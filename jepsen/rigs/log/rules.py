@@ -315,9 +315,9 @@ class History:
         latest: dict[str, Answered] = {}
         for append in self._appends.values():
             if append.answers and (answer := append.answers[0]).result == "appended":
-                if (earlier := latest.get(answer.user)) and earlier.offset > answer.offset:
-                    if not streams.is_ahead(self._appends[earlier.name].call, answer.offset - append.call.records):
-                        yield f"{answer.name} has overtaken {earlier.name}, which was called earlier on the same loop"
+                earlier, before = latest.get(answer.user, answer), answer.offset - append.call.records
+                if earlier.offset > answer.offset and not streams.is_ahead(self._appends[earlier.name].call, before):
+                    yield f"{answer.name} has overtaken {earlier.name}, which was called earlier on the same loop"
                 latest[answer.user] = answer
 
 
