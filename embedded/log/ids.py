@@ -5,7 +5,6 @@ The index leads from an id's hash to that number, and keeps its volumes in ``sha
 the row ``through``. The later ones wait in memory, and a start reads them from their rows again.
 """
 
-import sqlite3
 from collections.abc import Callable
 from itertools import groupby
 from operator import itemgetter
@@ -121,10 +120,3 @@ class _Blob(Volume):
 
         super().__init__(name)
         self.read = read
-
-
-def read_volume(db: Connection, row: int, offset: int, length: int) -> bytes:
-    """Read a part of a volume. A query would load all of it first."""
-    with sqlite3.Connection.blobopen(db, "shards", "volume", row, readonly=True) as blob:
-        blob.seek(offset)
-        return blob.read(length)

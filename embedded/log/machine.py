@@ -2,7 +2,7 @@
 
 import os
 import shutil
-from sqlite3 import Connection
+from sqlite3 import Connection, OperationalError
 from typing import Any
 
 from ...api.proposals.envelope import decode_envelope
@@ -14,11 +14,10 @@ from ...machines.applying.error_text import named
 from ...machines.engine import Room
 from ...machines.protocols import ApplyContext
 from ...machines.sqlite.database import WAL_BYTES
-from ...machines.sqlite.failures import damaged, storage_errors
+from ...machines.sqlite.failures import damaged, is_local, storage_errors
 from ...machines.sqlite.machine import SqliteMachine
 from . import first_version
 from .changes import Change, Position, Truncate
-from .ids import read_volume
 from .state import State
 from .tables import SCHEMA, VERSION_2, Unreadable, has_version_2
 
@@ -59,14 +58,22 @@ class LogMachine(SqliteMachine[Change, Any]):
         db.is_lent = True
         try:
             self.state = State(db, self._read_volume) if has_version_2(db) else None
-        except Unreadable as error:
+        except (Unreadable, TypeError, ValueError) as error:  # The latter two come from rows that were edited.
             raise damaged(self._path, error) from error
         finally:
             db.take_back()
 
     def _read_volume(self, row: int, offset: int, length: int) -> bytes:
+        """Read a part of a volume of the ids. A query would load all of it first."""
         with storage_errors("reading", self._path):
-            return read_volume(self._database.writer, row, offset, length)
+            try:
+                with Connection.blobopen(self._database.writer, "shards", "volume", row, readonly=True) as blob:
+                    blob.seek(offset)
+                    return blob.read(length)
+            except OperationalError as error:
+                if is_local(error):
+                    raise
+                raise Unreadable("a volume of the index of ids is missing") from error
 
     def _apply(self, db: Connection, context: ApplyContext, change: Change) -> list[Appended] | Position:
         self._has_truncated |= type(change) is Truncate

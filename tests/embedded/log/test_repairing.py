@@ -64,7 +64,7 @@ async def test_appends_are_answered_while_the_followers_machines_hang_but_only_s
 
 @pytest.mark.parametrize("role", ["leader", "follower"])
 @pytest.mark.parametrize(
-    "sql", ["UPDATE head SET last_offset = 5000", "DELETE FROM appends", "DELETE FROM milestones", "DELETE FROM links"]
+    "sql", ["UPDATE head SET last_offset = 5000", *(f"DELETE FROM {each}" for each in ("appends", "shards", "links"))]
 )
 @simulated
 async def test_an_edited_node_tells_no_caller_a_wrong_result_and_takes_a_copy(role, sql):
@@ -89,15 +89,20 @@ async def test_a_node_whose_memory_is_wrong_is_outvoted_afterwards_and_takes_a_c
 
 
 @pytest.mark.parametrize(
-    "damage", ["links SET links = substr(links, 2)", "shards SET volume = zeroblob(length(volume))"]
+    ("sql", "said"),
+    [
+        ("UPDATE links SET links = substr(links, 2)", "a row of an index does not match"),
+        ("UPDATE shards SET volume = zeroblob(length(volume))", "a volume of the index of ids does not match"),
+        ("DELETE FROM progress", "state_damaged"),
+    ],
 )
 @simulated
-async def test_a_node_that_starts_on_a_damaged_index_takes_a_copy(damage, caplog):
+async def test_a_node_that_starts_on_a_damaged_index_takes_a_copy(sql, said, caplog):
     async with logs() as cluster, cluster.client() as client:
         await fill(client.log())
         await cluster.stop(name := await cluster.follower())
-        edit(cluster, name, f"UPDATE {damage}")
+        edit(cluster, name, sql)
         (cluster.folder / f"{name}.state-sums").unlink()  # A start verifies only the first pages of a large file.
         await cluster.start(name)
-        assert "does not match its checksum" in caplog.text
+        assert said in caplog.text
         assert await is_whole(cluster, 1000)
