@@ -119,15 +119,15 @@ class IdIndex:
 
         ``throughs`` has, by the lowest hash of each shard, the value up to which its volume already has the ids.
         """
-        values: dict[int, int] = {}
+        lows, limits = self._lows, [throughs[low] for low in self._lows]
+        waiting: list[dict[int, int]] = [{} for _ in lows]
         for names, value in batches:
-            values |= dict.fromkeys(map(hash_of, map(str.encode, names)), value)
-        hashes = sorted(values)
-        for shard in self._shards:
-            own = hashes[bisect_left(hashes, shard.low) : bisect_left(hashes, shard.low + (1 << shard.bits))]
-            through = throughs[shard.low]
-            shard.hashes = array("Q", [hashed for hashed in own if values[hashed] > through])
-            shard.values = array(self._width, map(values.__getitem__, shard.hashes))
+            for hashed in map(hash_of, map(str.encode, names)):
+                if value > limits[at := bisect_right(lows, hashed) - 1]:
+                    waiting[at][hashed] = value
+        for shard, values in zip(self._shards, waiting, strict=True):
+            shard.hashes = array("Q", hashes := sorted(values))
+            shard.values = array(self._width, map(values.__getitem__, hashes))
             for hashed in shard.hashes:
                 shard.note_recent(hashed)
         self._arrange(self._shards)
