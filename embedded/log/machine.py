@@ -3,7 +3,7 @@
 import os
 import shutil
 from sqlite3 import Connection, OperationalError
-from typing import Any
+from typing import Any, cast
 
 from ...api.proposals.envelope import decode_envelope
 from ...api.records import Appended
@@ -78,7 +78,7 @@ class LogMachine(SqliteMachine[Change, Any]):
     def _apply(self, db: Connection, context: ApplyContext, change: Change) -> list[Appended] | Position:
         self._has_truncated |= type(change) is Truncate
         if self.state is None:
-            return first_version.apply(db, context.time_ns, change)
+            return cast("list[Appended] | Position", first_version.apply(db, context.time_ns, change))
         try:
             return self.state.apply(context.time_ns, change)
         except ProposalRejected, StorageError:

@@ -93,7 +93,7 @@ def test_a_replica_that_keeps_restarting_has_the_answers_of_the_model_and_the_ro
         def apply(change):
             result = steady.apply(change)
             assert restless.apply(change) == result
-            return result
+            return [Appended(*x) if type(x) is tuple else x for x in result] if type(result) is list else result
 
         def proposal_of(appends):
             return Appends(appends) if step >= 0 else FirstAppends([FirstAppend(x.id, x.records) for x in appends])
