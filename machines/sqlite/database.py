@@ -46,6 +46,7 @@ class Database:
         compare: bool = False,
         on_connect: OnConnect | None = None,
         suspicions: Suspicions | None = None,
+        is_ours: bool = False,
     ) -> None:
         """Raises :class:`StateDamaged`. A file without checksums is first checked as a whole."""
         self._path, self._on_connect = path, on_connect
@@ -58,7 +59,7 @@ class Database:
             # therefore outlives the connections.
             self._file = os.open(path, os.O_RDONLY)
             stack.callback(os.close, self._file)
-            self.writer = Writer(path, "rw", compare=compare, on_connect=on_connect)
+            self.writer = Writer(path, "rw", compare=compare, on_connect=on_connect, is_ours=is_ours)
             stack.callback(self.writer.dispose)
             self.scanner = Scanner(self.writer)
             self.space, self._is_untidy = Space(self.writer), False

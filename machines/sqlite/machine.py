@@ -162,7 +162,11 @@ class SqliteMachine[C, R](DiskStateMachine[C, R], Engine):
 
     def _open_database(self) -> None:
         self._database = Database.open(
-            self._path, compare=self._compares, on_connect=self._on_connect, suspicions=self._suspicions
+            self._path,
+            compare=self._compares,
+            on_connect=self._on_connect,
+            suspicions=self._suspicions,
+            is_ours=self._is_ours,
         )
         self._kept_from, self._is_open = 0, True
         files.sync_directory(self._path.parent)

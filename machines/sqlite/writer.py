@@ -83,7 +83,15 @@ _UNGUARDED_TABLES = f"""SELECT name, {_IS_COUNTED} FROM sqlite_master t
 class Writer(Connection):
     _before: orphans.Before
 
-    def __init__(self, path: Path, mode: str, *, compare: bool = False, on_connect: OnConnect | None = None) -> None:
+    def __init__(
+        self,
+        path: Path,
+        mode: str,
+        *,
+        compare: bool = False,
+        on_connect: OnConnect | None = None,
+        is_ours: bool = False,
+    ) -> None:
         super().__init__(path, mode, on_connect=on_connect)
         self._functions = Functions(self)
         self._rules = RULES_VERSION
@@ -116,7 +124,8 @@ class Writer(Connection):
         try:
             TEMPORARY.claim(self, path.parent)
             sqlite3.Connection.setlimit(self, sqlite3.SQLITE_LIMIT_VARIABLE_NUMBER, VARIABLES_MAX)
-            for setting in _SETTINGS:
+            # Our own proposals change only a few megabytes, so their savepoints need not copy each page to a file.
+            for setting in (*_SETTINGS, *["temp_store = MEMORY"] * is_ours):
                 self.own(f"PRAGMA {setting}").fetchall()
             self.own(f"CREATE TEMP TABLE {OWN_PREFIX}_rowid (id INTEGER PRIMARY KEY)")
             sqlite3.Connection.create_function(self, _NOTE_HIGH, 0, self._note_high_rowid)
