@@ -402,7 +402,7 @@ async def test_a_state_that_is_cleared_before_the_stop_comes_back(program, goes_
 
 class InDatabase:
     def __init__(self):
-        self.db = sqlite3.connect(":memory:")
+        self.db = sqlite3.connect(":memory:", check_same_thread=False)  # Any thread may collect it.
         self.db.execute("CREATE TABLE fees (fee)")
 
     lines = property(lambda self: [fee for (fee,) in self.db.execute("SELECT fee FROM fees")])
