@@ -165,7 +165,8 @@ class CursorSaved(Struct):
 class SaveCursor(Timed[CursorSaved]):
     """Move a cursor forward to `offset`, or with `rewind` also back.
 
-    If `time_ns` is set, it must match the record. If `incarnation` is set, it must be the cluster's.
+    If `time_ns` is set, it must match the record. If `incarnation` is set, it must be the cluster's. `stream` says that
+    the consumer follows only that stream, so that other records do not count as its lag.
     """
 
     name: Name
@@ -173,6 +174,7 @@ class SaveCursor(Timed[CursorSaved]):
     time_ns: Offset = 0
     rewind: bool = False
     incarnation: Offset = 0
+    stream: Annotated[str, Meta(max_length=256)] = ""
 
 
 @method("cursor.confirm", SUBMIT, audited=True, writes=True, while_halted=False)

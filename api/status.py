@@ -179,6 +179,50 @@ class MachineVersion(Struct):
     needs_cluster_upgrade: bool = False
 
 
+class CursorStatus(Struct):
+    """`lag` counts the records after the cursor's `offset`, and `lost` those of them that are truncated.
+
+    If the cursor's consumer follows only `stream`, both count only that stream's records. A `restored` cursor waits for
+    `cursor.confirm`.
+    """
+
+    offset: int
+    lag: int
+    lost: int = 0
+    restored: bool = False
+    stream: str = ""
+
+
+class DeliveryStatus(Struct):
+    """The records up to `offset` have become commands. `lag` counts the later records, and the `unfinished` commands.
+
+    `resource` and `effect` are empty if this node does not declare the delivery. A `restored` delivery waits for
+    `delivery.confirm`.
+    """
+
+    offset: int
+    lag: int
+    unfinished: int = 0
+    resource: str = ""
+    effect: str = ""
+    restored: bool = False
+
+
+class LogStatus(Struct):
+    """The log has the offsets `first` to `last`, and `size_bytes` of data. If it `is_full`, appends are refused.
+
+    `cursors` has at most 1,000 of the `cursor_count` cursors: first those with lost records, then by their lag.
+    """
+
+    first: int
+    last: int
+    size_bytes: int
+    cursors: dict[str, CursorStatus] = {}
+    cursor_count: int = 0
+    deliveries: dict[str, DeliveryStatus] = {}
+    is_full: bool = False
+
+
 class Check(Struct):
     """One condition of readiness."""
 
@@ -221,6 +265,8 @@ class Status(QueryReply, kw_only=True):
     state_machine: bool | None = None
     """Whether the node runs with an application's state machine."""
     machine: MachineVersion | None = None
+    log: LogStatus | None = None
+    """The records of a cluster whose state machine is a `Log`, as far as this node has applied them."""
     stalled: str = ""
     """Why the node applies no entries; empty if it does."""
     stuck_queries: list[str] = field(default_factory=list)

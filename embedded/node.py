@@ -214,7 +214,7 @@ class Node[C, R]:
         outbox = self._outbox
         extensions = Extensions(
             machine=Staging(self._host) if self._host else None,
-            records=None if self._log is None else self._log._answer_client,
+            records=None if self._log is None else self._log._port,
             program_waits=lambda: self._running_node is not None and self._started.submissions.awaited.has_waiters(),
             lease_reads=self._lease_reads,
             platform=self._platform,

@@ -127,7 +127,7 @@ class WiredNode:
     def __init__(self, ports: Ports, settings: Settings, loaded: Loaded | None = None) -> None:
         self.settings = settings
         self.clock = ports.clock
-        self.tls_status = ports.tls_status
+        self.tls_status, self.records = ports.tls_status, ports.records
         self._configuration_checks = ports.configuration_checks
         directory = self.directory = ports.directory
         staging = self.staging = staging_of(ports.machine)
@@ -291,6 +291,7 @@ class WiredNode:
             nodes=nodes,
             verdicts=verdicts,
             stall_after_ns=settings.stall_after_ns,
+            of_log=ports.records.findings if ports.records else tuple,
             amend=self.hold.amend,
         )
         loop.observe(self.health.progress)
@@ -396,6 +397,7 @@ class WiredNode:
             history=self.history.status,
             state_machine=self.identity.has_machine,
             machine_version=lambda: self.verdicts.gate.status() if self.verdicts else None,
+            log=lambda: self.records.status() if self.records else None,
             stalled=lambda: self.staging.stalled_with_error() if self.staging else loop.applier.stalled,
             stuck_queries=lambda: self.staging.host.stuck_queries if self.staging else [],
             links=self._links,
@@ -424,7 +426,7 @@ class WiredNode:
         self._records = CounterpartStore(self.directory, loop, self.machine, effects, self.levels, self.lease_machine)
         quorum = Quorum(self.leases, address)
         machine_versions = self.transport.identities.machine_versions
-        records = RecordCalls(loop, ports.records, address)
+        records = RecordCalls(loop, ports.records.answer if ports.records else None, address)
         loop.observe(records)
         held = HeldRows(lambda: self.sources, rows)
         single = CommandCalls(

@@ -13,7 +13,7 @@ from ..outbox.dispatch.limits import backlog_status
 from ..outbox.dispatch.progress_watch import ProgressWatch
 from ..outbox.dispatch.resource_session import ASSESS_NS
 from ..outbox.health.facts import Facts, ResourceFacts, SourceFacts
-from ..outbox.health.findings import assess, without_echoes
+from ..outbox.health.findings import assess, by_severity, without_echoes
 from ..outbox.service.admission import Admission
 from ..outbox.state.command_state import CommandState
 from ..outbox.state.follow_ups import overtaken_by
@@ -56,9 +56,11 @@ class HealthMonitor(LoopObserver):
         nodes: NodeWatch,
         verdicts: Verdicts | None,
         stall_after_ns: int,
+        of_log: Callable[[], Iterable[Finding]],
         amend: Callable[[list[Finding]], list[Finding]],
     ) -> None:
         """``amend`` adapts the list of findings if the cluster is a drill or is held."""
+        self._of_log = of_log
         self._amend = amend
         self._loop = loop
         self._machine = machine
@@ -86,7 +88,7 @@ class HealthMonitor(LoopObserver):
     def findings(self) -> list[Finding]:
         """Assess now, and update the health of each resource and source. A follower knows only part of the facts."""
         facts = self._facts()
-        found = self._amend(assess(facts))
+        found = self._amend(by_severity([*assess(facts), *self._of_log()]))
         for session in self._effects.sessions():
             session.dispatcher.health.show(found, facts.now_ns)
         for health in self._sources.health().values():

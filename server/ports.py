@@ -6,7 +6,7 @@ from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
 from typing import Any
 
-from ..api.handlers.records import Answer
+from ..api.handlers.records import Records
 from ..api.status import Check, ConfigurationStatus, Tls
 from ..machines.applying.applier import ProposalApplier
 from ..outbox.dispatch.calls.runtime import EffectsRuntime
@@ -54,8 +54,8 @@ class Ports:
     """The application's state machine, if there is one. It may serve admin methods of its own."""
     proposals: ProposalApplier[Any, Any] | None
     """The part of that machine that applies proposals."""
-    records: Answer | None = None
-    """Answers clients' requests for records, if the application's state machine is a ``Log``."""
+    records: Records | None = None
+    """Is set if the application's state machine is a ``Log``."""
     sources: Mapping[str, Source] = field(default_factory=dict)
     log_writer: Callable[[FileLogStore], LogStore] = lambda store: store
     """Wraps the log store. By default the store is used directly, and writes on its own thread."""

@@ -70,6 +70,7 @@ class NodeQueries:
     history: Callable[[], api.HistoryStatus]
     state_machine: bool
     machine_version: Callable[[], api.MachineVersion | None]
+    log: Callable[[], api.LogStatus | None]
     stalled: Callable[[], str]
     stuck_queries: Callable[[], list[str]]
     links: Callable[[], dict[str, api.Peer]]
@@ -122,6 +123,7 @@ class NodeQueries:
             history=self.history(),
             state_machine=self.state_machine,
             machine=self.machine_version(),
+            log=None if request.probe else self.log(),
             stalled=self.stalled(),
             stuck_queries=self.stuck_queries(),
             role=raft.role.value,

@@ -1,16 +1,19 @@
 """Serves the methods of a ``Log`` to callers outside its process, within bounds on the node's memory."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
-from typing import Any
+from collections.abc import Awaitable, Callable, Iterable
+from typing import Any, Protocol
 
 from ...base.errors import Busy, NotFound, NotLeader, Outcome, OutcomeUnknown, TransportError
 from ...base.replies import Reply
+from ...outbox.status import Finding
 from ...raft.core.events import Role, RoleChange
 from ...raft.node.calls import require_leader
 from ...raft.node.loop import RaftLoop
 from ...raft.node.observers import LoopObserver
+from ..deliveries import ConfirmDelivery, DeleteDelivery, RebuildDelivery, SkipRecord
 from ..method import Timed, serves
+from ..record_json import JsonForm
 from ..records import (
     AppendRecords,
     ConfirmCursor,
@@ -21,12 +24,28 @@ from ..records import (
     TruncateRecords,
     is_stale,
 )
+from ..status import LogStatus
 
 CALLS_MAX = 8192
 """The most calls that may wait at once. Each reader that follows the log and has caught up uses one call."""
 APPENDING_BYTES_MAX = 32 << 20
 
 Answer = Callable[[Timed[Any]], Awaitable[Any]]
+
+
+class Records(Protocol):
+    """What a node's other parts know of its ``Log``. Use it on the node's loop."""
+
+    @property
+    def form(self) -> JsonForm: ...
+
+    async def answer(self, request: Timed[Any]) -> Any:
+        """Answer a caller whose right has been checked. This works on any node, because it forwards what it must."""
+
+    def status(self) -> LogStatus | None:
+        """None until the log's file is open."""
+
+    def findings(self) -> Iterable[Finding]: ...
 
 
 class RecordCalls(LoopObserver):
@@ -67,6 +86,22 @@ class RecordCalls(LoopObserver):
 
     @serves(DeleteCursor)
     def delete_cursor(self, request: DeleteCursor, reply: Reply[Any]) -> None:
+        self._begin(request, reply)
+
+    @serves(RebuildDelivery)
+    def rebuild_delivery(self, request: RebuildDelivery, reply: Reply[Any]) -> None:
+        self._begin(request, reply)
+
+    @serves(SkipRecord)
+    def skip_record(self, request: SkipRecord, reply: Reply[Any]) -> None:
+        self._begin(request, reply)
+
+    @serves(ConfirmDelivery)
+    def confirm_delivery(self, request: ConfirmDelivery, reply: Reply[Any]) -> None:
+        self._begin(request, reply)
+
+    @serves(DeleteDelivery)
+    def delete_delivery(self, request: DeleteDelivery, reply: Reply[Any]) -> None:
         self._begin(request, reply)
 
     def _begin(self, request: Timed[Any], reply: Reply[Any], *, size: int = 0) -> None:

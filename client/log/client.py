@@ -48,7 +48,7 @@ class _Bytes:
         return data
 
 
-_BYTES: Codec[Any] = _Bytes()
+BYTES: Codec[Any] = _Bytes()
 
 
 class LogClient[T]:
@@ -62,7 +62,7 @@ class LogClient[T]:
     def __init__(self, sender: Sender, record_type: Any, codec: Codec[T] | None) -> None:
         if codec is not None and record_type is not bytes:
             raise ConfigurationError("a log has both a type of record and a codec", next_step="give one of them")
-        own: Codec[Any] = _BYTES if record_type is bytes else MsgpackCodec(record_type)
+        own: Codec[Any] = BYTES if record_type is bytes else MsgpackCodec(record_type)
         self._sender, self._codec = sender, own if codec is None else codec
         self._read_in = sender.read_in
 
@@ -87,7 +87,7 @@ class LogClient[T]:
         :class:`CommandInvalid`, as for more than 5,000 records or a million bytes. Streams raise :class:`LevelTooLow`
         before ``cluster upgrade``.
         """
-        codec, raw = self._codec, self._codec is _BYTES
+        codec, raw = self._codec, self._codec is BYTES
         encoded: list[Any] = [
             each if raw and type(each) is bytes else bytes(checked(codec, each, "record")) for each in records
         ]

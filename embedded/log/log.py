@@ -3,18 +3,23 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Iterable
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, overload
 
 from ...api.method import Timed
 from ...api.proposals.codec import Codec
+from ...api.record_json import JsonForm
 from ...api.records import AppendRecords
+from ...api.status import LogStatus
 from ...base.errors import CommandInvalid, ConfigurationError, TransportError
 from ...base.times import Duration, duration_ns
-from ...client.log.client import LogClient
+from ...client.log.client import BYTES, LogClient
 from ...client.log.reading import Tail
 from ...client.log.sending import Sender
 from ...machines.applying.error_text import short_text
 from ...machines.hosts.interface import MachineHost
+from ...outbox.status import Finding
 from ..running_node import RunningNode
 from .machine import LogMachine
 from .queries import Limits
@@ -82,6 +87,7 @@ class Log[T](LogClient[T]):
             if limit is not None and not (isinstance(limit, int | float) and limit > 0):
                 raise ConfigurationError(f"{name} must be a number above 0", next_step="leave it out for no limit")
         self._service: LogService | None = None
+        self._port = _Port(self, JsonForm() if self._codec is BYTES else JsonForm(self._codec, record_type))
 
     def __str__(self) -> str:
         return str(self._machine)
@@ -126,3 +132,20 @@ class Log[T](LogClient[T]):
                 f"a record does not fit the log's type of record: {short_text(error)}",
                 next_step="give the client the type or codec that the nodes have",
             ) from error
+
+
+@dataclass
+class _Port:
+    """The ``Records`` of a node, which is assembled before the log has its service."""
+
+    log: Log[Any]
+    form: JsonForm
+
+    async def answer(self, request: Timed[Any]) -> Any:
+        return await self.log._answer_client(request)
+
+    def status(self) -> LogStatus | None:
+        return None
+
+    def findings(self) -> Iterable[Finding]:
+        return ()

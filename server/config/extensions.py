@@ -6,7 +6,7 @@ from collections.abc import Callable, Coroutine, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from ...api.handlers.records import Answer
+from ...api.handlers.records import Records
 from ...base.errors import ConfigurationError
 from ...outbox.dispatch.calls.runtime import EffectsRuntime, LoopRuntime
 from ...outbox.dispatch.definition import Definition
@@ -19,6 +19,7 @@ from ...sources.settings import SourceSettings
 from ...storage.disk import Disk
 from ...storage.log.store import FileLogStore
 from ...transport.address import Resolver
+from .deliveries import DeliverySettings
 from .settings import NodeConfiguration
 
 Last = Callable[[], Coroutine[Any, Any, None]]
@@ -62,14 +63,15 @@ class Extensions:
 
     machine: Machine | StagingMachine | None = None
     """The state machine that applies proposals; None for the default, which keeps no state."""
-    records: Answer | None = None
-    """Answers clients' requests for records, if the application's state machine is a ``Log``."""
+    records: Records | None = None
+    """Is set if the application's state machine is a ``Log``."""
     program_waits: Callable[[], bool] = bool
     """Whether the program waits for a command that this machine has enqueued."""
     resources: Mapping[str, Definition] = field(default_factory=dict)
     revisions: Mapping[str, int] = field(default_factory=dict)
     """By resource, a number that rises when the program changes its definition."""
     sources: Mapping[str, SourceSettings] = field(default_factory=dict)
+    deliveries: Mapping[str, DeliverySettings] = field(default_factory=dict)
     declared: Mapping[str, Declared] = field(default_factory=dict)
     """What the program declares about effects, by resource. The resource may also be one of the configuration."""
     runtime: Callable[[asyncio.AbstractEventLoop, Last], EffectsRuntime] = own_thread
@@ -85,7 +87,11 @@ class Extensions:
     platform: Platform = field(default_factory=Platform)
 
     def with_sources(self, configuration: NodeConfiguration) -> NodeConfiguration:
-        """Add the program's sources to those of the file. Raises :class:`ConfigurationError`."""
-        if twice := sorted(self.sources.keys() & configuration.sources.keys()):
-            raise ConfigurationError(f"sources {twice} are defined in {configuration.source} and in the outbox")
-        return replace(configuration, sources={**configuration.sources, **self.sources})
+        """Add the program's sources and deliveries to those of the file. Raises :class:`ConfigurationError`."""
+        merged: dict[str, Any] = {}
+        for kind in ("sources", "deliveries"):
+            own, in_file = getattr(self, kind), getattr(configuration, kind)
+            if twice := sorted(own.keys() & in_file.keys()):
+                raise ConfigurationError(f"{kind} {twice} are defined in {configuration.source} and in the outbox")
+            merged[kind] = {**in_file, **own}
+        return replace(configuration, **merged)

@@ -20,6 +20,7 @@ from ...outbox.status import STALL_AFTER_NS
 from ...raft.core.level import SUPPORTED_LEVEL
 from ...resources.common.registration import ResourceSettings
 from ...sources.settings import SourceSettings
+from .deliveries import DeliverySettings
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -268,6 +269,7 @@ class NodeConfiguration:
     tls: TlsSettings = field(default_factory=TlsSettings)
     resources: Mapping[str, ResourceSettings] = field(default_factory=dict)
     sources: Mapping[str, SourceSettings] = field(default_factory=dict)
+    deliveries: Mapping[str, DeliverySettings] = field(default_factory=dict)
     source: Path = Path()
     """The file that this configuration was read from."""
     overrides: tuple[str, ...] = field(default=(), compare=False)

@@ -10,7 +10,7 @@ import click
 from ....api.records import OFFSET_MAX, StoredRecord
 from ....base.errors import CommandInvalid, RecordsTruncated
 from ....base.values import dumps, suggested
-from ....client.log.client import _BYTES, LogClient
+from ....client.log.client import BYTES, LogClient
 from ....client.log.reading import Record, decoded
 from ....client.log.sending import PASSING
 from ...app import Session, UsageProblem, subcommand
@@ -179,7 +179,7 @@ class _Printer:
 
     def rows(self, page: list[StoredRecord]) -> list[dict[str, Any]]:
         rows = []
-        for record in decoded(page, _BYTES):
+        for record in decoded(page, BYTES):
             used, value = from_record(record.data, self._format)
             if used == "msgpack" and not self._render.machine:
                 value = dumps(value)
