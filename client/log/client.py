@@ -5,6 +5,7 @@ from datetime import datetime
 from typing import Any
 from uuid import UUID
 
+from ...api.deliveries import ConfirmDelivery, DeleteDelivery, RebuildDelivery, SkipRecord
 from ...api.proposals.codec import Codec, MsgpackCodec, checked
 from ...api.records import (
     APPEND_BYTES_MAX,
@@ -200,6 +201,28 @@ class LogClient[T]:
         """Delete a cursor, if it exists."""
         await self._sender.ask(DeleteCursor(_name("cursor", name)), self._limit_s(timeout_s))
         self._read_in.pop(name, None)
+
+    async def rebuild_delivery(self, name: str, start: int = 1, *, timeout_s: Duration | None = None) -> int:
+        """Deliver the records from offset ``start`` on again, under new ids. Pause the delivery's resource first.
+
+        Returns how many of its unfinished commands were cancelled.
+        """
+        new_round = int.from_bytes(self._sender.entropy(6)) + 1
+        request = RebuildDelivery(_name("delivery", name), start=_number("start", start, 1), round=new_round)
+        return (await self._sender.ask(request, self._limit_s(timeout_s))).cancelled
+
+    async def skip_record(self, name: str, offset: int, *, timeout_s: Duration | None = None) -> None:
+        """Let a delivery pass the record at which it has stopped. That record is never delivered."""
+        request = SkipRecord(_name("delivery", name), offset=_number("offset", offset, 1))
+        await self._sender.ask(request, self._limit_s(timeout_s))
+
+    async def confirm_delivery(self, name: str, *, timeout_s: Duration | None = None) -> int:
+        """After a restore, let a delivery go on from where the backup has it. Returns that offset."""
+        return (await self._sender.ask(ConfirmDelivery(_name("delivery", name)), self._limit_s(timeout_s))).offset
+
+    async def delete_delivery(self, name: str, *, timeout_s: Duration | None = None) -> None:
+        """Forget a delivery that the leader no longer declares, so that its records can be truncated."""
+        await self._sender.ask(DeleteDelivery(_name("delivery", name)), self._limit_s(timeout_s))
 
     async def truncate(self, *, before: int, timeout_s: Duration | None = None) -> int:
         """Delete the records before this offset, whether or not they have been read. Returns the first that is left.

@@ -47,7 +47,7 @@ class Sender:
         entropy: Callable[[int], bytes] = os.urandom,
     ) -> None:
         """If no endpoint can be reached, a request is retried only until it is ``unreachable_s`` old."""
-        self.try_once, self.timeout_s, self._unreachable_s, self._entropy = ask, timeout_s, unreachable_s, entropy
+        self.try_once, self.timeout_s, self._unreachable_s, self.entropy = ask, timeout_s, unreachable_s, entropy
         self._queues: dict[asyncio.AbstractEventLoop, _Queue] = {}
         self._ids = 0, "", count()
         self.read_in: dict[str, int] = {}
@@ -98,7 +98,7 @@ class Sender:
     def _new_id(self) -> str:
         """An id for an append that has none."""
         if (pid := os.getpid()) != self._ids[0]:
-            self._ids = pid, self._entropy(10).hex(), count()
+            self._ids = pid, self.entropy(10).hex(), count()
         _, prefix, numbers = self._ids
         return f"{prefix}-{next(numbers):08x}"
 

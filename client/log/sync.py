@@ -78,6 +78,22 @@ class SyncLog[T]:
         """As :meth:`LogClient.delete_cursor`."""
         self._wait_for(self._log.delete_cursor(name, timeout_s=timeout_s))
 
+    def rebuild_delivery(self, name: str, start: int = 1, *, timeout_s: Duration | None = None) -> int:
+        """As :meth:`LogClient.rebuild_delivery`."""
+        return int(self._wait_for(self._log.rebuild_delivery(name, start, timeout_s=timeout_s)))
+
+    def skip_record(self, name: str, offset: int, *, timeout_s: Duration | None = None) -> None:
+        """As :meth:`LogClient.skip_record`."""
+        self._wait_for(self._log.skip_record(name, offset, timeout_s=timeout_s))
+
+    def confirm_delivery(self, name: str, *, timeout_s: Duration | None = None) -> int:
+        """As :meth:`LogClient.confirm_delivery`."""
+        return int(self._wait_for(self._log.confirm_delivery(name, timeout_s=timeout_s)))
+
+    def delete_delivery(self, name: str, *, timeout_s: Duration | None = None) -> None:
+        """As :meth:`LogClient.delete_delivery`."""
+        self._wait_for(self._log.delete_delivery(name, timeout_s=timeout_s))
+
     def truncate(self, *, before: int, timeout_s: Duration | None = None) -> int:
         """As :meth:`LogClient.truncate`."""
         return int(self._wait_for(self._log.truncate(before=before, timeout_s=timeout_s)))
