@@ -48,7 +48,10 @@ class NodeStatus(Struct):
 
 
 class Cluster(Struct):
-    """The cluster as `node` sees it. `leader` is empty if it knows none. `findings` are those of the whole cluster."""
+    """The cluster as `node` sees it. `leader` is empty if it knows none. `findings` are those of the whole cluster.
+
+    `machine_bytes` is the size of the files of this node's `SqliteMachine` or `Log`, and null if it has neither.
+    """
 
     node: str
     cluster_id: str
@@ -58,6 +61,7 @@ class Cluster(Struct):
     caller: Caller
     nodes: list[NodeStatus]
     findings: list[Finding] = []
+    machine_bytes: int | None = None
 
 
 class Transfer(Input, frozen=True):
@@ -84,7 +88,9 @@ async def get_cluster(call: ApiRequest) -> Any:
     ]
     caller = Caller(principal.name or principal.kind, list(principal.roles))
     findings = findings_of_all([each for each in nodes if isinstance(each, Status)])
-    return Cluster(own.node_id, own.cluster_id, own.leader, own.term, own.applied_index, caller, nodes, findings)
+    staging = call.backend.node.staging
+    size = sum(files.values()) if staging and (files := staging.host.file_bytes()) else None
+    return Cluster(own.node_id, own.cluster_id, own.leader, own.term, own.applied_index, caller, nodes, findings, size)
 
 
 async def get_machine(call: ApiRequest) -> Any:
