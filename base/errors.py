@@ -517,6 +517,15 @@ class LogFull(ClientError):
     _next_step = "truncate the log, or free space:  fencepost explain LOG_FULL"
 
 
+class TooManyFollowers(ClientError):
+    """The node has as many followers of its log as it allows. A place is free soon after one of them has ended."""
+
+    code = "TOO_MANY_FOLLOWERS"
+    outcome = Outcome.RETRY
+    exit_code = 4
+    _next_step = "follow once in each process, and share the records there:  fencepost explain TOO_MANY_FOLLOWERS"
+
+
 class LogRewound(ClientError):
     """The log lacks a record that the caller has already read, or a restore has taken the caller's cursor back.
 

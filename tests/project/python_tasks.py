@@ -53,7 +53,7 @@ TASKS = (
     Task(
         "Replicate a log",
         "Start with [a replicated log](../log.md).",
-        "Log LogClient SyncLog Record LogInfo OffsetConflict RecordsTruncated LogRewound LogFull",
+        "Log LogClient SyncLog Record LogInfo OffsetConflict RecordsTruncated LogRewound LogFull TooManyFollowers",
     ),
     Task(
         "Replicate a database",
