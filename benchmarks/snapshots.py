@@ -39,6 +39,7 @@ from fencepost.raft.core.level import SUPPORTED_LEVEL
 from fencepost.raft.node.apply.cluster import level_entry
 from fencepost.raft.node.apply.machines import Applier
 from fencepost.raft.node.apply.plain_log import PlainLog
+from fencepost.server.config.extensions import Extensions
 from fencepost.server.config.file import load
 from fencepost.server.node import Server
 from fencepost.server.process.dedicated import settle_process, without_collections
@@ -171,7 +172,7 @@ async def serve(path: Path) -> None:
     """Run one node, and print figures for each snapshot that it takes or receives. Ends when stdin closes."""
     before = resident_bytes()
     began = time.monotonic()
-    node = Server(load(path), while_loading=without_collections)
+    node = Server(load(path), extensions=Extensions(while_loading=without_collections))
     settle_process()
     await node.start()
     loop, keeper = node.loop, node.loop.snapshots

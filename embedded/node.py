@@ -4,6 +4,7 @@ import asyncio
 import os
 from collections.abc import AsyncGenerator, Callable, Collection, Iterable
 from contextlib import aclosing, closing
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from types import TracebackType
@@ -47,6 +48,7 @@ from ..server.config.extensions import Extensions, Platform, own_thread
 from ..server.node import Server
 from ..server.process.starting import Patience
 from ..server.values import Applied, Leadership, LogEntry, NodeStatus
+from .configured_log import machine_of
 from .following import follow
 from .last_snapshot import LastSnapshot
 from .log.log import Log
@@ -67,7 +69,7 @@ class Node[C, R]:
     ``machine`` is a :class:`Log`, a :class:`DiskStateMachine`, or a :class:`StateMachine` in its initial state; one
     that an earlier node used is reset to its initial snapshot. ``commands`` and ``results`` are the codecs of its
     proposals and results, by default msgpack for the types in the annotations of ``apply``. Methods may be called from
-    any event loop in the process.
+    any event loop in the process. If the file has ``[log]``, the node runs that log, and takes no ``machine``.
 
     If the disk or the state machine fails, the node stops and pending calls fail. The error is raised by
     :meth:`stopped`, by later calls, and on leaving ``async with``.
@@ -147,6 +149,7 @@ class Node[C, R]:
         With ``snapshot_at_stop``, it always does, and replays nothing. A machine on disk ignores the option.
         """
         self._configuration = configuration_of(settings)
+        machine = machine_of(self._configuration, machine)
         self._retention = checked_retention(retention)
         self._lease_reads, self._snapshot_at_stop = lease_reads, snapshot_at_stop
         self._outbox = outbox
@@ -211,47 +214,51 @@ class Node[C, R]:
             raise ConfigurationError(
                 "a node can only be entered once", next_step="create a new Node with the same data_dir"
             )
-        outbox = self._outbox
-        extensions = Extensions(
-            machine=Staging(self._host) if self._host else None,
-            records=None if self._log is None else self._log._port,
-            program_waits=lambda: self._running_node is not None and self._started.submissions.awaited.has_waiters(),
-            lease_reads=self._lease_reads,
-            platform=self._platform,
-            runtime=self._runtime,
-            waits_for_threads=True,
-        )
-        if outbox is not None:
-            extensions = outbox._add_to(extensions, self._configuration)
+        extensions = self._added_to(Extensions(platform=self._platform, runtime=self._runtime, waits_for_threads=True))
         if self._user_machine is not None:
             self._use = acquire(self._user_machine)
-        self._owner_loop = OwnerLoop()
-        configuration = self._configuration
-        patience = self._patience = Patience(0 if is_in_use_here(configuration.node.data_dir) else self._start_wait_s)
-        in_memory = self._host if isinstance(self._host, MemoryHost) else None
-        make_runner = partial(self._platform.runner, asyncio.get_running_loop(), "fencepost-initial-state")
+        is_in_vain = is_in_use_here(self._configuration.node.data_dir)
         try:
-            async with self._starting:
-                if in_memory and self._use:
-                    await make_initial(self._user_machine, self._use, Path(configuration.node.data_dir), make_runner())
-                    in_memory.applier.reads_at_once = self._use.saved is not None and self._use.saved.needs_loop
-                    if in_memory.applier.program.abandons:
-                        self._initial_state()
-                decode = untyped_result if outbox is None else outbox._decode_result
-                make = partial(RunningNode.open, configuration, extensions, self._host, TIMEOUT_S, decode)
-                running = self._running_node = await patience.retry(make, secrets_of=configuration)
-                self._before_start(running)
-                if in_memory and self._use:
-                    await self._guard_replay(running.server, in_memory, self._use, make_runner)
-                if self._log is not None and self._host is not None:
-                    self._log._run_on(self, running, self._host)
-                if outbox is not None:
-                    outbox._bind(running.submissions)
-                await running.start(patience)
+            await self._start(extensions, Patience(0 if is_in_vain else self._start_wait_s))
         except BaseException:
             await self.close(hand_over=False)
             raise
         return self
+
+    def _added_to(self, extensions: Extensions) -> Extensions:
+        """Add this node's machine and outbox to what the process gives it."""
+        extensions = replace(
+            extensions,
+            machine=Staging(self._host) if self._host else None,
+            records=None if self._log is None else self._log._port,
+            program_waits=lambda: self._running_node is not None and self._started.submissions.awaited.has_waiters(),
+            lease_reads=self._lease_reads,
+        )
+        return extensions if self._outbox is None else self._outbox._add_to(extensions, self._configuration)
+
+    async def _start(self, extensions: Extensions, patience: Patience) -> None:
+        """The caller must close the node, also if this fails."""
+        configuration, outbox = self._configuration, self._outbox
+        self._owner_loop, self._patience = OwnerLoop(), patience
+        in_memory = self._host if isinstance(self._host, MemoryHost) else None
+        make_runner = partial(self._platform.runner, asyncio.get_running_loop(), "fencepost-initial-state")
+        async with self._starting:
+            if in_memory and self._use:
+                await make_initial(self._user_machine, self._use, Path(configuration.node.data_dir), make_runner())
+                in_memory.applier.reads_at_once = self._use.saved is not None and self._use.saved.needs_loop
+                if in_memory.applier.program.abandons:
+                    self._initial_state()
+            decode = untyped_result if outbox is None else outbox._decode_result
+            make = partial(RunningNode.open, configuration, extensions, self._host, TIMEOUT_S, decode)
+            running = self._running_node = await patience.retry(make, secrets_of=configuration)
+            self._before_start(running)
+            if in_memory and self._use:
+                await self._guard_replay(running.server, in_memory, self._use, make_runner)
+            if self._log is not None and self._host is not None:
+                self._log._run_on(self, running, self._host)
+            if outbox is not None:
+                outbox._bind(running.submissions)
+            await running.start(patience)
 
     async def _guard_replay(
         self, server: Server, host: MemoryHost, use: MachineUse, make_runner: Callable[[], BlockingRunner]

@@ -98,8 +98,10 @@ class NodeSettings:
     """Due work that has not advanced for this long is not healthy. The leader's setting applies."""
 
 
-def configuration_of(settings: NodeSettings | Path | str) -> NodeConfiguration:
+def configuration_of(settings: NodeSettings | NodeConfiguration | Path | str) -> NodeConfiguration:
     """Convert ``settings``, or load a file with ``FENCEPOST_*`` overrides. Raises :class:`ConfigurationError`."""
+    if isinstance(settings, NodeConfiguration):
+        return settings
     if not isinstance(settings, NodeSettings):
         return load(Path(settings))
     _check(settings)

@@ -5,7 +5,7 @@ import os
 import socket
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AbstractContextManager, ExitStack, nullcontext
+from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -41,7 +41,7 @@ from ..transport.tls.credentials import NodeCredentials
 from ..transport.wire.handshake import LocalNode
 from .closing import Closing, Step, close_part
 from .config.configured_node import ConfiguredNode
-from .config.definitions import check_on_end, make_definitions, make_sources
+from .config.definitions import check_references, make_definitions, make_sources
 from .config.doors import door_of
 from .config.extensions import Extensions
 from .config.listening import Listening
@@ -63,12 +63,7 @@ class Server(ConfiguredNode):
     transport: PeerTransport
 
     def __init__(
-        self,
-        configuration: NodeConfiguration,
-        *,
-        extensions: Extensions | None = None,
-        while_loading: Callable[[], AbstractContextManager[None]] = nullcontext,
-        loads_later: bool = False,
+        self, configuration: NodeConfiguration, *, extensions: Extensions | None = None, loads_later: bool = False
     ) -> None:
         """With ``loads_later``, only the directory is opened, and :meth:`load` must follow."""
         extensions = extensions or Extensions()
@@ -86,7 +81,7 @@ class Server(ConfiguredNode):
             lambda certificate: self.gate.is_revoked(certificate.serial),
             lambda: self.transport.dialled_addresses(),
         )
-        check_on_end(configuration, extensions)
+        check_references(configuration, extensions)
         settings = _settings(configuration, extensions)
         platform = self._platform = extensions.platform
         event_loop = asyncio.get_running_loop()
@@ -131,7 +126,7 @@ class Server(ConfiguredNode):
             machine=extensions.machine,
             proposals=staging.applier if (staging := staging_of(extensions.machine)) else None,
             records=extensions.records,
-            while_loading=while_loading,
+            while_loading=extensions.while_loading,
         )
         self._ports, self.settings, self.directory = ports, settings, directory
         if not loads_later:

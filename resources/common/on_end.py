@@ -31,6 +31,14 @@ class OnEndSettings:
         return (OnEndInLane if in_lane else OnEnd)(self.resource, self.effect, self.states)
 
 
+def target_problems(key: str, resource: str, effect: str, effects: Mapping[str, Collection[str]]) -> Iterator[str]:
+    """Report it if the setting ``key`` names a resource or an effect that is not in ``effects``."""
+    if resource not in effects:
+        yield f"{key}: there is no resource {resource!r}{did_you_mean(resource, effects)}"
+    elif effect not in effects[resource]:
+        yield f"{key}: resource {resource!r} has no effect {effect!r}{did_you_mean(effect, effects[resource])}"
+
+
 def on_end_problems(on_end: OnEndByEffect, effects: Mapping[str, Collection[str]]) -> Iterator[str]:
     """Report each follow-up that names an unknown resource or effect, and each cycle of follow-ups.
 
@@ -39,10 +47,7 @@ def on_end_problems(on_end: OnEndByEffect, effects: Mapping[str, Collection[str]
     for start, target in on_end.items():
         resource, effect = target.resource, target.effect
         key = "resources.{}.effects.{}.on_end".format(*start)
-        if resource not in effects:
-            yield f"{key}: there is no resource {resource!r}{did_you_mean(resource, effects)}"
-        elif effect not in effects[resource]:
-            yield f"{key}: resource {resource!r} has no effect {effect!r}{did_you_mean(effect, effects[resource])}"
+        yield from target_problems(key, resource, effect, effects)
         path, step = [start], (resource, effect)
         while step in on_end and step not in path:
             path.append(step)

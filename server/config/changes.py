@@ -25,12 +25,16 @@ def applicable(running: NodeConfiguration, read: NodeConfiguration) -> tuple[Nod
     new = read.node
     node = replace(running.node, log_level=new.log_level, definitions=new.definitions, priority=new.priority)
     wanted = replace(running, node=node, peers=read.peers, resources=read.resources, sources=read.sources)
+    wanted = replace(wanted, deliveries=read.deliveries)
     differing = [
         f"{section}.{key}"
         for section, kind in SECTIONS.items()
+        if getattr(wanted, section) and getattr(read, section)
         for key, (field, _) in settings_of(kind).items()
         if getattr(getattr(wanted, section), field) != getattr(getattr(read, section), field)
     ]
+    if (wanted.log is None) != (read.log is None):
+        differing.append("log")
     return wanted, [key for key in differing if key not in _READ_ONCE]
 
 
@@ -39,6 +43,7 @@ def parts_of(configuration: NodeConfiguration) -> dict[str, Any]:
     return {
         **{f"resources.{name}": each for name, each in configuration.resources.items()},
         **{f"sources.{name}": each for name, each in configuration.sources.items()},
+        **{f"deliveries.{name}": each for name, each in configuration.deliveries.items()},
         **{f"peers.{name}": each for name, each in configuration.peers.items()},
         "node.log_level": configuration.node.log_level,
         "node.priority": configuration.node.priority,

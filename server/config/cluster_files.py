@@ -22,6 +22,11 @@ CLIENT_PORT_OFFSET = 100
 HTTP_PORT_OFFSET = 200
 TLS_FOLDER = "tls"
 ADMIN = "admin"
+LOG_TABLE = """
+[log]    # the node runs a log of records, and keeps it in its data directory
+# max_age = "7d"        # truncate older records; by default all are kept
+# max_bytes = "10GB"    # truncate the oldest records beyond this size
+"""
 
 
 def write_cluster(

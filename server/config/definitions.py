@@ -11,12 +11,12 @@ from ...outbox.dispatch.policy import ActivationPolicy, DispatchPolicy, OnDead, 
 from ...outbox.resource import Resource
 from ...outbox.state.backlog_limits import Limits
 from ...resources.common.errors import reason_of
-from ...resources.common.on_end import on_end_problems
+from ...resources.common.on_end import on_end_problems, target_problems
 from ...resources.common.registration import Finding, ResourceSettings, RetrySettings, burst_of
 from ...resources.registry import calling
 from ...sources.coordinator import Source
 from .extensions import Extensions
-from .file import invalid
+from .file import NO_NODE, invalid
 from .settings import NodeConfiguration
 
 
@@ -86,13 +86,26 @@ def _retry(settings: RetrySettings) -> RetryPolicy:
     return RetryPolicy(settings.max_attempts, settings.backoff_ns, settings.backoff_max_ns)
 
 
-def check_on_end(configuration: NodeConfiguration, extensions: Extensions) -> None:
-    """Check the ``on_end`` of the file and of the program together. Raises :class:`ConfigurationError`."""
-    if problems := _on_end_problems(configuration, extensions):
+def check_references(configuration: NodeConfiguration, extensions: Extensions) -> None:
+    """Check the follow-ups and deliveries of the file and the program together. Raises :class:`ConfigurationError`."""
+    problems = _unknown_targets(configuration, extensions)
+    if extensions.records is None and configuration.deliveries:
+        if not configuration.source.name:
+            raise ConfigurationError(
+                f"the outbox has the deliveries {', '.join(configuration.deliveries)}, and this node has no Log",
+                next_step="run it as  Node(settings, Log(path), outbox=outbox)",
+            )
+        problems += _without_log(configuration)
+    if problems:
         raise invalid(configuration.source, problems)
 
 
-def _on_end_problems(configuration: NodeConfiguration, extensions: Extensions) -> list[str]:
+def _without_log(configuration: NodeConfiguration) -> list[str]:
+    remedy = "start it with [log] in its file, or with a Log in your program"
+    return [f"deliveries.{name}: this node runs no log; {remedy}" for name in configuration.deliveries]
+
+
+def _unknown_targets(configuration: NodeConfiguration, extensions: Extensions) -> list[str]:
     on_end = {
         (name, effect): target
         for given in (configuration.resources, extensions.declared)
@@ -101,7 +114,10 @@ def _on_end_problems(configuration: NodeConfiguration, extensions: Extensions) -
     }
     effects = {name: set(each.effects) for name, each in configuration.resources.items()}
     effects |= {name: set(each.resource.effects) for name, each in extensions.resources.items()}
-    return list(on_end_problems(on_end, effects))
+    problems = list(on_end_problems(on_end, effects))
+    for name, each in configuration.deliveries.items():
+        problems += target_problems(f"deliveries.{name}", each.resource, each.effect, effects)
+    return problems
 
 
 def make_sources(configuration: NodeConfiguration, environment: Mapping[str, str]) -> dict[str, Source]:
@@ -130,8 +146,10 @@ class Findings:
 
 def check_definitions(configuration: NodeConfiguration, *, strict: bool = False) -> tuple[list[str], list[str]]:
     """Return the problems and the warnings. With ``strict``, warnings that make a resource unusable are problems."""
-    found = examine(configuration)
-    return _on_end_problems(configuration, Extensions()) + (found.errors if strict else found.problems), found.warnings
+    found, problems = examine(configuration), _unknown_targets(configuration, Extensions())
+    if configuration.log is None and configuration.node.id != NO_NODE:
+        problems += _without_log(configuration)
+    return problems + (found.errors if strict else found.problems), found.warnings
 
 
 def examine(configuration: NodeConfiguration) -> Findings:

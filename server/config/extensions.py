@@ -3,6 +3,7 @@
 import asyncio
 import os
 from collections.abc import Callable, Coroutine, Mapping
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field, replace
 from typing import Any
 
@@ -84,6 +85,8 @@ class Extensions:
     """Whether the process cannot exit while a plain handler runs. If so, a planned stop waits for the handler."""
     reconfigured: Callable[[NodeConfiguration, NodeConfiguration], None] = lambda before, after: None
     """Is called after each reload."""
+    while_loading: Callable[[], AbstractContextManager[None]] = nullcontext
+    """Is entered while a log or a snapshot is loaded."""
     platform: Platform = field(default_factory=Platform)
 
     def with_sources(self, configuration: NodeConfiguration) -> NodeConfiguration:

@@ -29,9 +29,11 @@ from ...resources.common.registration import ResourceSettings, RetrySettings
 from ...resources.registry import calling, find_kind
 from ...sources.settings import SourceSettings, read_sources
 from ...transport.address import is_wildcard
+from .deliveries import DeliverySettings
 from .settings import SECTIONS, NodeConfiguration, NodeSection, RaftConfiguration
 
-_DEFINITIONS = ("resources", "sources")
+DEFINITIONS = ("resources", "sources", "deliveries")
+"""The tables that nodes can share."""
 NO_NODE = "no-node"
 _PLACEHOLDERS = {
     "cluster": {"id": "none"},
@@ -58,7 +60,7 @@ def load(
             next_step="fencepost cluster init --nodes n1=127.0.0.1:7001,n2=127.0.0.1:7002,n3=127.0.0.1:7003 --out DIR",
         ) from error
     document = Document(str(path), text, path.parent)
-    if or_shared and document.root and document.root.keys() <= set(_DEFINITIONS):
+    if or_shared and document.root and document.root.keys() <= set(DEFINITIONS):
         document.root, environment = document.root | _PLACEHOLDERS, {}
     configuration = None
     if not document.problems:
@@ -95,6 +97,8 @@ def _overrides(
 ) -> dict[str, dict[str, tuple[str, str]]]:
     found: dict[str, dict[str, tuple[str, str]]] = {section: {} for section in SECTIONS}
     for section, kind in SECTIONS.items():
+        if section == "log" and "log" not in document.root:
+            continue  # A variable such as FENCEPOST_LOG_PATH may be about logging, and must not give the node a log.
         keys = settings_of(kind)
         prefix = f"FENCEPOST_{section.upper()}_"
         for name in sorted(environment):
@@ -113,6 +117,8 @@ def _overrides(
             document.problem([dotted], f"write section.key=value with a section of {known}", where)
         elif key not in settings_of(SECTIONS[section]):
             document.problem([section, key], "unknown key" + did_you_mean(key, settings_of(SECTIONS[section])), where)
+        elif section == "log" and "log" not in document.root:
+            document.problem([section, key], "the file has no [log], so this node runs none", where)
         else:
             found[section][key] = (where, value)
     return found
@@ -129,10 +135,11 @@ def _read(
     document: Document, overrides: Mapping[str, Mapping[str, tuple[str, str]]], source: Path
 ) -> NodeConfiguration | None:
     root = document.root
-    document.unknown_keys(root, [*SECTIONS, "peers", *_DEFINITIONS], [])
+    document.unknown_keys(root, [*SECTIONS, "peers", *DEFINITIONS], [])
     sections: dict[str, Any] = {
         name: document.section(section, document.table(root, [name]), [name], overrides=overrides[name])
         for name, section in SECTIONS.items()
+        if name != "log" or name in root
     }
     outbox = sections["outbox"]
     if outbox is not None and 0 < outbox.retention_ns < 2 * FUTURE_NS_MAX:
@@ -151,13 +158,17 @@ def _read(
         _check_timing(document, sections["raft"])
     sources: dict[str, SourceSettings] = {}
     resources: dict[str, ResourceSettings] = {}
+    deliveries: dict[str, DeliverySettings] = {}
     for each in (document, *_shared_definitions(document, sections["node"])):
         sources |= read_sources(each)
         tables = each.table(each.root, ["resources"])
         resources |= {name: found for name in tables if (found := _read_resource(each, tables, name)) is not None}
+        deliveries |= _read_deliveries(each)
     if document.problems:
         return None
-    return NodeConfiguration(**sections, peers=peers, resources=resources, sources=sources, source=source)
+    return NodeConfiguration(
+        **sections, peers=peers, resources=resources, sources=sources, deliveries=deliveries, source=source
+    )
 
 
 def _with_moved_definitions(node: NodeSection, source: Path) -> NodeSection:
@@ -183,9 +194,9 @@ def _shared_definitions(document: Document, node: NodeSection | None) -> list[Do
     document.problems += shared.problems
     shared.problems = document.problems
     for key, tables in shared.root.items():
-        if key not in _DEFINITIONS:
-            hint = did_you_mean(key, _DEFINITIONS)
-            shared.problem([key], f"a file of definitions may only have [resources] and [sources]{hint}")
+        if key not in DEFINITIONS:
+            hint = did_you_mean(key, DEFINITIONS)
+            shared.problem([key], f"a file of definitions may only have [resources], [sources] and [deliveries]{hint}")
         elif isinstance(tables, dict) and isinstance(own := document.root.get(key), dict):
             for name in sorted(tables.keys() & own.keys()):
                 document.problem([key, name], f"also defined in {shared.where([key, name])}")
@@ -235,6 +246,15 @@ def _check_timing(document: Document, raft: RaftConfiguration) -> None:
         )
     if raft.election_timeout_ns > 300 * SECOND:
         document.problem(path, f"{election} is more than 5m: a crash would leave no leader for that long", fatal=False)
+
+
+def _read_deliveries(document: Document) -> dict[str, DeliverySettings]:
+    tables, found = document.table(document.root, ["deliveries"]), {}
+    for name in tables:
+        path = ["deliveries", name]
+        if (delivery := document.section(DeliverySettings, document.named_table(tables, path), path)) is not None:
+            found[name] = delivery
+    return found
 
 
 def _read_resource(document: Document, tables: Mapping[str, Any], name: str) -> ResourceSettings | None:

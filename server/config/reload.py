@@ -22,7 +22,7 @@ from ...resources.common.secret_files import POLL_S, file_contents, secret_files
 from ...sources.coordinator import Source
 from .changes import applicable, only, parts_of
 from .configured_node import ConfiguredNode
-from .definitions import Findings, check_on_end, examine, make_definitions, make_sources
+from .definitions import Findings, check_references, examine, make_definitions, make_sources
 from .extensions import Extensions
 from .file import load
 from .settings import NodeConfiguration, definitions_digest
@@ -169,8 +169,9 @@ class Reloader:
             old, running = self._extensions, self._node.configuration
             try:
                 new = add_to(old, running)
-                wanted = replace(running, sources={**new.sources, **running.sources})
-                check_on_end(wanted, new)
+                sources, deliveries = {**new.sources, **running.sources}, {**new.deliveries, **running.deliveries}
+                wanted = replace(running, sources=sources, deliveries=deliveries)
+                check_references(wanted, new)
                 added = sorted(parts_of(wanted).keys() - parts_of(running).keys())
                 change = self._make(wanted, added, _read_secrets(wanted) | self._secrets)
             except ConfigurationError as error:
@@ -231,7 +232,7 @@ class Reloader:
             for part, each in sorted(parts_of(wanted).items())
             if each != before.get(part) or secrets.get(part) != self._secrets.get(part)
         ]
-        check_on_end(wanted, self._extensions)
+        check_references(wanted, self._extensions)
         findings = examine(only(wanted, renewed))
         if findings.errors:
             raise ConfigurationError("its definitions cannot be used", tried=findings.errors)

@@ -6,7 +6,7 @@ Durations are in nanoseconds and sizes in bytes.
 
 import hashlib
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -93,7 +93,8 @@ class NodeSection:
     definitions: Path | None = setting(
         "definitions",
         PATH,
-        "a file with [resources] and [sources] that all nodes share; if missing, its namesake beside this file",
+        "a file with the [resources], [sources] and [deliveries] that all nodes share; if missing, its namesake beside "
+        "this file",
         default=None,
     )
     log_commands: str = setting(
@@ -254,6 +255,31 @@ class OutboxConfiguration:
         return Retention(self.retention_ns, self.retention_count, reuse_after_ns)
 
 
+RECORDS_FILE = "records.db"
+"""The default file of ``[log]``. It is in the data directory, so that nobody moves or wipes one without the other."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LogSettings:
+    """A ``Log`` of bytes, which the node runs without a program. The leader's limits apply."""
+
+    path: Path | None = setting(
+        "path", PATH, f"this node's file of records; by default `{RECORDS_FILE}` in the data directory", default=None
+    )
+    max_age_ns: int | None = setting(
+        "max_age", DURATION, "truncate the records that are older than this; by default never", default=None
+    )
+    max_bytes: int | None = setting(
+        "max_bytes",
+        size(1, 1 << 50),
+        "truncate the oldest records while all data together is larger than this; by default never",
+        default=None,
+    )
+
+    def path_in(self, data_dir: Path) -> Path:
+        return self.path or data_dir / RECORDS_FILE
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeConfiguration:
     """Everything one node needs. ``peers`` are the other nodes, by id."""
@@ -267,6 +293,8 @@ class NodeConfiguration:
     limits: LimitsConfiguration = field(default_factory=LimitsConfiguration)
     outbox: OutboxConfiguration = field(default_factory=OutboxConfiguration)
     tls: TlsSettings = field(default_factory=TlsSettings)
+    log: LogSettings | None = None
+    """None unless the file has ``[log]``."""
     resources: Mapping[str, ResourceSettings] = field(default_factory=dict)
     sources: Mapping[str, SourceSettings] = field(default_factory=dict)
     deliveries: Mapping[str, DeliverySettings] = field(default_factory=dict)
@@ -292,12 +320,13 @@ SECTIONS: dict[str, type] = {
     "snapshots": SnapshotsConfiguration,
     "limits": LimitsConfiguration,
     "outbox": OutboxConfiguration,
+    "log": LogSettings,
 }
 """The sections whose keys can be overridden by flags and environment variables."""
 
 
 def definitions_digest(configuration: NodeConfiguration, more: Mapping[str, Any] | None = None) -> str:
-    """A digest of the resources, effects, guarantees and retry policies, which should match on all nodes.
+    """A digest of the resources, effects, guarantees, retry policies and deliveries, which should match on all nodes.
 
     Paths and local tuning (batch sizes, concurrency, handler timeouts) are excluded. ``more`` adds the resources of an
     embedded outbox.
@@ -305,4 +334,5 @@ def definitions_digest(configuration: NodeConfiguration, more: Mapping[str, Any]
     described = {name: resource.definition() for name, resource in configuration.resources.items()}
     described.update(more or {})
     described.update({f"source {name}": {"kind": each.kind} for name, each in configuration.sources.items()})
+    described.update({f"delivery {name}": asdict(each) for name, each in configuration.deliveries.items()})
     return hashlib.blake2b(values.encode(described), digest_size=8).hexdigest()

@@ -7,7 +7,7 @@ import os
 import platform
 import signal
 import sys
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import AsyncExitStack, closing, contextmanager
 from functools import partial
 from typing import Any
@@ -23,9 +23,25 @@ from .logs import set_log_level
 from .starting import Patience
 from .systemd import Notifier
 
+type Start = Callable[[NodeConfiguration, Extensions, Patience, AsyncExitStack], Awaitable[Server]]
+"""Loads a node, calls :func:`settle_process`, and starts the node. The stack must close it, also after a failure."""
+
+
+async def start_server(
+    configuration: NodeConfiguration, extensions: Extensions, patience: Patience, stack: AsyncExitStack
+) -> Server:
+    """The :data:`Start` of a node without a state machine."""
+    node = await patience.retry(partial(Server, configuration, extensions=extensions), secrets_of=configuration)
+    stack.push_async_callback(node.close)
+    # Tune the garbage collector before serving. That takes a second with a million commands in memory.
+    settle_process()
+    await node.start(patience)
+    return node
+
 
 async def run_node(
     configuration: NodeConfiguration,
+    start: Start = start_server,
     *,
     companion: Callable[[], Coroutine[Any, Any, None]] | None = None,
     start_wait_s: float | None = 0.0,
@@ -46,17 +62,14 @@ async def run_node(
     _provide_descriptors(configuration)
     # Run effects on the same type of event loop as the node's, because loop overhead dominates the cost of a call.
     extensions = Extensions(
-        runtime=lambda loop, last: LoopRuntime(loop, last=last, new_loop=type(loop)), reconfigured=_reconfigure_process
+        runtime=lambda loop, last: LoopRuntime(loop, last=last, new_loop=type(loop)),
+        reconfigured=_reconfigure_process,
+        while_loading=without_collections,
     )
     async with AsyncExitStack() as stack:
         systemd = stack.enter_context(closing(Notifier(os.environ)))
         try:
-            make = partial(Server, configuration, extensions=extensions, while_loading=without_collections)
-            node = await patience.retry(make, secrets_of=configuration)
-            stack.push_async_callback(node.close)
-            # Tune the garbage collector before serving. That takes a second with a million commands in memory.
-            settle_process()
-            await node.start(patience)
+            node = await start(configuration, extensions, patience, stack)
         except FencepostError:
             if stop.is_set():
                 return 0

@@ -21,6 +21,7 @@ from fencepost.resources.common.on_end import OnEndSettings
 from fencepost.resources.common.registration import RetrySettings
 from fencepost.resources.registry import built_in_kinds, find_kind
 from fencepost.server.config import settings as config
+from fencepost.server.config.deliveries import DeliverySettings
 from fencepost.server.proxy.settings import ProxySettings
 from fencepost.sources.settings import KINDS as SOURCE_KINDS
 
@@ -171,6 +172,9 @@ def _configuration() -> Iterator[str]:
     yield facts.CONFIGURATION
     for name, section in config.SECTIONS.items():
         yield f"## [{name}]\n"
+        if name == "log":
+            yield "With this table, even if empty, the node runs a [log](../log.md) of bytes. Give it to every node."
+            yield "Without it, the variables `FENCEPOST_LOG_…` are ignored.\n"
         yield from _settings(section)
     yield "## [peers]\n"
     yield facts.PEERS
@@ -191,6 +195,9 @@ def _configuration() -> Iterator[str]:
     yield "## [sources.NAME]\n"
     yield "Every [source](../sources.md) needs a `kind`: `postgres`, `sqlite`, or `url` for either of them.\n"
     yield from _by_kind(SOURCE_KINDS)
+    yield "## [deliveries.NAME]\n"
+    yield "A [delivery](../deliveries.md) turns each record of the log into a command. A reload applies any change.\n"
+    yield from _settings(DeliverySettings)
     yield "## [proxy]\n"
     yield facts.PROXY
     yield from _settings(ProxySettings)
@@ -234,7 +241,7 @@ def _default(described: Setting) -> str:
     if described.kind.name == "duration":
         return _code(format_duration(value)) if value else ""
     if described.kind.name == "size":
-        return _code(format_size(value))
+        return "" if value is None else _code(format_size(value))
     if isinstance(value, bool):
         return _code(str(value).lower())
     if isinstance(value, tuple):

@@ -14,10 +14,12 @@ from ....server.config.cluster_files import (
     ADMIN,
     CLIENT_PORT_OFFSET,
     HTTP_PORT_OFFSET,
+    LOG_TABLE,
     TLS_FOLDER,
     client_address,
     write_cluster,
 )
+from ....server.config.file import DEFINITIONS
 from ....storage.directory.identity import read_identity
 from ....storage.disk import RealDisk
 from ....transport.address import is_loopback, is_wildcard
@@ -39,6 +41,7 @@ _RESOURCE_EXAMPLE = """
     examples=(
         "fencepost cluster init --nodes n1=127.0.0.1:7001,n2=127.0.0.1:7002,n3=127.0.0.1:7003 --out cluster",
         "fencepost cluster init --nodes n1=127.0.0.1:7001 --tls --out single --resources resources.toml",
+        "fencepost cluster init --nodes n1=127.0.0.1:7001 --log --http --out events",
     ),
     help="Write one configuration file per node, and a client file, into a folder. The address of a node is the "
     f"one its peers use; clients use the port {CLIENT_PORT_OFFSET} above it. With an address beyond loopback, "
@@ -51,7 +54,8 @@ _RESOURCE_EXAMPLE = """
     "--resources",
     metavar="FILE",
     type=PATH,
-    help="TOML with [resources.…] and [sources.…] tables for every node's file. Relative paths in it start at DIR.",
+    help="TOML with [resources.…], [sources.…] and [deliveries.…] tables for every node's file. Relative paths in it "
+    "start at DIR.",
 )
 @click.option(
     "--definitions",
@@ -76,6 +80,7 @@ _RESOURCE_EXAMPLE = """
 @click.option(
     "--http", is_flag=True, help=f"Serve the status page, HTTP API and metrics on the port {HTTP_PORT_OFFSET} above."
 )
+@click.option("--log", is_flag=True, help="Let the nodes run a log of records, which needs no program of yours.")
 def init(
     session: Session,
     nodes: str,
@@ -86,6 +91,7 @@ def init(
     grow: Path | None,
     tls: bool,
     http: bool,
+    log: bool,
 ) -> None:
     if tls and session.says_insecure:
         raise UsageProblem("--tls and --insecure exclude each other; nothing was written")
@@ -104,14 +110,17 @@ def init(
     definitions = "" if shared else _RESOURCE_EXAMPLE
     if resources is not None:
         definitions = "\n" + _read_resources(resources, "--resources")
+    given = tomllib.loads(definitions)
     if shared is not None:
-        _read_resources(shared, "--definitions")
+        given |= tomllib.loads(_read_resources(shared, "--definitions"))
         shared = shared if shared.is_absolute() else Path(os.path.relpath(shared, out.resolve()))
+    if given.get("deliveries") and not log:
+        session.render.warning("deliveries need a log: add [log] to each node's file, unless your program has a Log")
     files = write_cluster(
         out,
         addresses,
         cluster_id=cluster,
-        definitions=definitions,
+        definitions=LOG_TABLE * log + definitions,
         tls=tls,
         http=http,
         insecure=session.says_insecure,
@@ -134,9 +143,9 @@ def init(
         *move,
         "Start each node in a separate shell:",
         *(f"  {line}" for line in starts),
-        *["If your program has a state machine, start it with each file instead."] * (first is None),
+        *["If your program has a state machine, start it with each file instead."] * (first is None and not log),
         "Then:" if out == Path() else f"Then, in {out}:",
-        *(f"  {line}" for line in (*joins, "fencepost status")),
+        *(f"  {line}" for line in (*joins, "fencepost status", *["fencepost record append hello"] * log)),
     ]
     if http:
         scheme = "https" if tls else "http"
@@ -183,7 +192,7 @@ def _read_resources(path: Path, flag: str) -> str:
     """Read the file of resource definitions that ``flag`` names. Raises UsageProblem."""
     try:
         text = read_file_text(path)
-        others = [key for key in tomllib.loads(text) if key not in ("resources", "sources")]
+        others = [key for key in tomllib.loads(text) if key not in DEFINITIONS]
     except tomllib.TOMLDecodeError as error:
         raise UsageProblem(f"{flag}: {path} is not TOML: {error}; nothing was written") from error
     except ValueError as error:

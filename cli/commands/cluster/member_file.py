@@ -30,7 +30,7 @@ _HEADER = re.compile(r"\s*\[\[?\s*(?P<first>[A-Za-z0-9_-]+|\"[^\"]*\")[^\n]*")
         "fencepost member config n4 127.0.0.1:7004 --like n1.toml --out n4.toml",
         "fencepost member config n5 127.0.0.1:7005 --like n1.toml --client 127.0.0.1:8105 --out n5.toml",
     ),
-    help="Write the configuration file for a new node. Its settings, TLS and resources follow --like; the "
+    help="Write the configuration file for a new node. Its settings, TLS, log and resources follow --like; the "
     "peers come from the running cluster. Once started, the node waits for `fencepost member add`. Nothing is "
     "overwritten.",
 )
@@ -104,11 +104,14 @@ def config(
         session.render.warning(f"no address of {member} is known, so {node} waits for it to connect; add it to [peers]")
     if example.node.http and not web:
         session.render.warning(f"{example.node.id} has an HTTP port, but {node} has none; set node.http in its file")
+    if example.log and example.log.path:
+        session.render.warning(f"log.path was copied from {like}; change it unless {node} runs on another machine")
     for warning in _moved(example, out):
         session.render.warning(warning)
     join = f"fencepost member promote {node}" if is_learner else f"fencepost member add {node} {address}"
     wrote = f"wrote {', '.join(map(str, [out, *certificates]))}."
-    if leader.state_machine:
+    needs_program = bool(leader.state_machine) and example.log is None
+    if needs_program:
         commands = [*issue, join]
         lines = [
             wrote + " First:" * bool(issue),
@@ -120,7 +123,7 @@ def config(
     else:
         commands = [*issue, f"fencepost node start --config {shlex.quote(str(out))}", join]
         lines = [f"{wrote} Start the node, then add it:", *(f"  {line}" for line in commands)]
-    body = {"node": node, "file": str(out), "needs_program": bool(leader.state_machine), "next": commands}
+    body = {"node": node, "file": str(out), "needs_program": needs_program, "next": commands}
     session.render.show_text("MemberConfig", body, lines)
 
 

@@ -183,8 +183,8 @@ def _next(plan: RecoveryPlan, configuration: Configuration, data_dir: Path) -> l
     lines = [
         f"Start {node}, but no other node of the old cluster:",
         "  fencepost node start --config FILE",
-        f"With a state machine, start your own program instead. Keep the machine's files of {node}, and move those of "
-        "the other nodes away.",
+        "With a state machine other than the file's [log], start your own program instead. Keep the machine's files "
+        f"of {node}, and move those of the other nodes away.",
         "Then add the others, each with an empty data directory and a new configuration file:",
         f"  fencepost member config ID HOST:PORT --like {node}.toml --out ID.toml",
     ]

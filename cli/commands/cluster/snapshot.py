@@ -224,8 +224,9 @@ def _tally(counts: dict[str, int]) -> str:
 # -- restore ----------------------------------------------------------------------------------------
 
 _WITH_MACHINE = (
-    "The backup has a state machine, so only your own program can run this node. If the machine keeps files, such as "
-    "an SQLite database and its side files, move them away first."
+    "The backup has a state machine. If the node's file has [log], use `fencepost node start`; otherwise only your own "
+    "program can run this node. If the machine keeps files outside the data directory, such as an SQLite database and "
+    "its side files, move them away first."
 )
 
 

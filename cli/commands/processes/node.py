@@ -2,6 +2,7 @@
 
 import threading
 from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -67,17 +68,28 @@ def init(session: Session, path: Path, overrides: tuple[str, ...]) -> None:
         "fencepost node start --config n1.toml",
         "fencepost node start --config n1.toml --set raft.election_timeout=2s",
     ),
-    help="Run one node until SIGINT or SIGTERM. Logs go to stderr: pretty on a terminal, JSON lines otherwise.",
+    help="Run one node until SIGINT or SIGTERM, with a log of records if its file has [log]. Its messages go to "
+    "stderr: pretty on a terminal, JSON lines otherwise.",
     handles_hangup=True,
 )
 @_config
 @_overrides
 @start_wait
 def start(session: Session, path: Path, overrides: tuple[str, ...], start_wait_s: float | None) -> int:
+    configuration = load(path, overrides=overrides)
+    run_node = runner_of(configuration)
+    return serve(session, configuration, lambda: run_node(start_wait_s=start_wait_s))
+
+
+def runner_of(configuration: NodeConfiguration) -> Callable[..., Awaitable[int]]:
+    """``run_node`` for this configuration. Only a node with a log loads the modules of one."""
     from ....server.process.dedicated import run_node
 
-    configuration = load(path, overrides=overrides)
-    return serve(session, configuration, lambda: run_node(configuration, start_wait_s=start_wait_s))
+    if configuration.log is None:
+        return partial(run_node, configuration)
+    from ....embedded.dedicated import start_with_log
+
+    return partial(run_node, configuration, start_with_log)
 
 
 def serve(session: Session, configuration: NodeConfiguration, run_node: Callable[[], Awaitable[int]]) -> int:
@@ -137,7 +149,7 @@ def check_config(
         render.warning(warning)
     body = _describe(configuration)
     if configuration.node.id == NO_NODE:
-        body = {key: body[key] for key in ("resources", "definitions_digest")}
+        body = {key: body[key] for key in ("resources", "deliveries", "definitions_digest") if key in body}
     columns: Columns = [Column(key, _voters) if key == "voters" else key for key in body if key != "join"]
     if render.format == "table":
         render.line(f"{path}: ok")
@@ -176,6 +188,8 @@ def _describe(configuration: NodeConfiguration) -> dict[str, Any]:
         }
         for name, resource in configuration.resources.items()
     }
+    log = configuration.log
+    deliveries = {name: f"{each.resource}.{each.effect}" for name, each in configuration.deliveries.items()}
     return {
         "cluster": configuration.cluster.id,
         "node": configuration.node.id,
@@ -184,8 +198,10 @@ def _describe(configuration: NodeConfiguration) -> dict[str, Any]:
         "peer": configuration.node.peer,
         "client": configuration.node.client,
         "data_dir": str(configuration.node.data_dir),
+        **({"log": str(log.path_in(configuration.node.data_dir))} if log else {}),
         "heartbeat": format_duration(configuration.raft.heartbeat_ns),
         "election_timeout": format_duration(configuration.raft.election_timeout_ns),
         "resources": resources,
+        **({"deliveries": deliveries} if deliveries else {}),
         "definitions_digest": definitions_digest(configuration),
     }
