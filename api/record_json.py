@@ -5,7 +5,7 @@ from typing import Any
 import msgspec
 
 from ..base import values
-from .proposals.codec import Codec
+from .proposals.codec import Codec, MsgpackCodec
 
 _MSGPACK_CONTAINERS = frozenset([*range(0x80, 0xA0), *range(0xDC, 0xE0)])
 """The first bytes of msgpack's maps and arrays. No JSON text begins with one of them."""
@@ -28,10 +28,11 @@ class JsonForm:
         A log of bytes has JSON as it was sent, or the msgpack of a Python client that has a type of record.
         """
         try:
-            if self._codec is not None:
-                return values.encode(values.plain(self._codec.decode(data)))
-            if data and data[0] in _MSGPACK_CONTAINERS:
-                return values.encode(values.plain(msgspec.msgpack.decode(data)))
+            if self._codec is not None and type(self._codec) is not MsgpackCodec:
+                return values.encode(self._codec.decode(data))
+            # The log's type is not used, because an older program's would silently drop the fields that it lacks.
+            if self._codec is not None or (data and data[0] in _MSGPACK_CONTAINERS):
+                return values.encode(msgspec.msgpack.decode(data))
             values.parse(data)
             return msgspec.json.format(data, indent=-1)
         except ValueError:

@@ -130,6 +130,8 @@ class LogInfo(Struct, frozen=True):
     """For each cursor's name, the last offset that its consumer has handled."""
     restored_cursors: list[str] = []
     """The cursors that come from before a restore, and that nobody has confirmed yet."""
+    deliveries: dict[str, int] = {}
+    """For each delivery's name, the last offset that it is known to have passed."""
 
 
 @method("records.info", READ)

@@ -5,7 +5,7 @@ import sys
 from collections.abc import Callable, Mapping
 from datetime import datetime, timedelta
 from functools import partial
-from typing import Any, overload
+from typing import Any, Literal, get_args, get_origin, overload
 from uuid import UUID
 
 from ..api.commands import CommandDecision
@@ -15,10 +15,12 @@ from ..base.errors import ConfigurationError, FencepostError
 from ..base.metadata import check_metadata
 from ..base.operation_ids import new_operation_id
 from ..base.owner_loop import OwnerLoop, on_owner_loop
+from ..base.settings import parse_name
 from ..base.times import Duration, moment_ns
 from ..base.tracing import current_trace
 from ..base.values import json_or_text
 from ..client.command import id_text
+from ..client.log.reading import Record
 from ..outbox.handlers import EffectContext
 from ..outbox.state.codec import Command, check_command, with_metadata, with_trace
 from ..outbox.state.on_end import MACHINE, TIMER_PREFIX, OnEnd
@@ -26,6 +28,7 @@ from ..outbox.state.record import CommandRecord
 from ..outbox.status import Finding, Health, HealthState, Paused, Severity
 from ..resources.python.generators import check_callable
 from ..server.calls.submitting import Submissions
+from ..server.config.deliveries import DeliverySettings
 from ..sources.drivers import Work
 from ..sources.sqlite_unread import check_file
 from .annotations import check_type, payload_type_of, result_type_of
@@ -217,6 +220,38 @@ class Outbox(OutboxResources):
             raise ConfigurationError(f"{command!r} has no name to give its timer", next_step="pass name=")
         effect: Effect[P, None] = Effect(TIMER_PREFIX + name, MACHINE, command, None)
         self._add(effect)
+        return effect
+
+    def deliver[E: Effect[Any, Any]](
+        self, effect: E, *, name: str | None = None, prefix: str = "", start: Literal["first", "next"] = "first"
+    ) -> E:
+        """Give each record of the node's :class:`Log` to this effect, in the order of its stream (docs/deliveries.md).
+
+        The effect's payload is a :class:`Record`. With ``prefix``, only the streams whose names begin with it count. A
+        new delivery starts at the ``first`` record that is left, or at the ``next`` to be appended. The cluster knows
+        its position by ``name``, which defaults to the effect's, so pass the old one if you rename the function.
+
+        It returns the effect, so it also works as a decorator. Raises :class:`ConfigurationError`.
+        """
+        if getattr(effect, "_outbox", None) is not self:
+            raise ConfigurationError(f"{effect!r} is no effect of this outbox", next_step="first apply @outbox.effect")
+        if not {effect.payload, get_origin(effect.payload)} & {Record, Any, object, dict}:
+            raise ConfigurationError(
+                f"effect {effect.name!r} would get whole records", next_step="annotate its payload as Record[YourType]"
+            )
+        if str(start) not in ("first", "next") or not issubclass(type(prefix), str):
+            raise ConfigurationError('the start of a delivery is "first" or "next", and its prefix is a string')
+        try:
+            name = parse_name(effect.name if name is None else name)
+        except ValueError as error:
+            raise ConfigurationError(f"the name of a delivery: {error}", next_step="pass name=") from None
+        form = "base64" if get_args(effect.payload) == (bytes,) else "json"
+        with self._changing():
+            if name in self._deliveries:
+                raise ConfigurationError(f"delivery {name!r} is defined twice", next_step="pass name=")
+            self._deliveries[name] = DeliverySettings(
+                resource=effect.resource, effect=effect.name, prefix=prefix, start=start, format=form
+            )
         return effect
 
     def _add(self, effect: Effect[Any, Any]) -> None:

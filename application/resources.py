@@ -26,6 +26,7 @@ from ..resources.python.runner import HandlerRunner
 from ..resources.sqlite.effect import SqliteEffect
 from ..resources.sqlite.settings import Settings as SqliteSettings
 from ..server.calls.submitting import Submissions
+from ..server.config.deliveries import DeliverySettings
 from ..server.config.extensions import Declared, Extensions
 from ..server.config.settings import NodeConfiguration
 from ..sources.settings import SourceSettings
@@ -64,6 +65,7 @@ class OutboxResources:
         self._sources: dict[str, dict[str, Any]] = {}
         self._attached: dict[str, Attached] = {}
         self._effects: dict[str, dict[str, Effect[Any, Any]]] = {}
+        self._deliveries: dict[str, DeliverySettings] = {}
         self._claims: dict[str, ClaimHook] = {}
         self._connects: dict[str, PerProcess[Lender]] = {}
         self._around: list[AroundHook] = []
@@ -369,6 +371,7 @@ class OutboxResources:
                     for resource, effects in self._effects.items()
                 },
                 sources=self._source_settings(),
+                deliveries=dict(self._deliveries),
                 runtime=self._runtime or extensions.runtime,
                 described=self._described(),
             )

@@ -43,26 +43,59 @@ class SetCursor(FirstSetCursor, tag="save"):
     incarnation: Offset = 0
     confirms: bool = False
     """Whether only to make the cursor valid for this incarnation. ``offset`` is then ignored."""
+    stream: str = ""
 
 
 class Convert(Struct, tag="convert", array_like=True):
     """Moves some ids from the table of version 1 into the index."""
 
 
-Change = FirstAppends | Appends | Truncate | FirstSetCursor | SetCursor | Convert
+class Begin(Struct, tag="begin", array_like=True):
+    """Creates a delivery, unless it exists."""
+
+    name: Name
+    at_end: bool
+    incarnation: Offset
+
+
+class Advance(Struct, tag="advance", array_like=True):
+    name: Name
+    round: Offset
+    offset: Offset
+
+
+class Confirm(Struct, tag="confirm", array_like=True):
+    name: Name
+    incarnation: Offset
+
+
+class Rewind(Struct, tag="rewind", array_like=True):
+    name: Name
+    round: Offset
+    start: Offset
+    incarnation: Offset
+
+
+class Forget(Struct, tag="forget", array_like=True):
+    name: Name
+    round: Offset
+
+
+DeliveryChange = Begin | Advance | Confirm | Rewind | Forget
+Change = FirstAppends | Appends | Truncate | FirstSetCursor | SetCursor | Convert | DeliveryChange
 
 
 class Position(Struct, omit_defaults=True):
-    """``offset`` is a cursor's offset, or the first one left by a truncation. ``last`` is the log's last offset."""
+    """``offset`` is a cursor's or delivery's, or the first one left by a truncation. ``last`` is the log's last."""
 
     offset: int | None
     last: int
     is_restored: bool = False
 
 
-def in_second_form(change: Change) -> Appends | Truncate | SetCursor | Convert:
-    if isinstance(change, Appends | Truncate | SetCursor | Convert):
-        return change
-    if isinstance(change, FirstAppends):
+def in_second_form(change: Change) -> Change:
+    if type(change) is FirstAppends:
         return Appends([Append(each.id, each.records, each.expected) for each in change.appends])
-    return SetCursor(change.name, change.offset, change.time_ns, change.rewind)
+    if type(change) is FirstSetCursor:
+        return SetCursor(change.name, change.offset, change.time_ns, change.rewind)
+    return change

@@ -23,6 +23,7 @@ from ...outbox.status import Finding
 from ..running_node import RunningNode
 from .machine import LogMachine
 from .queries import Limits
+from .reporting import findings_of, status_of
 from .service import LogService
 
 if TYPE_CHECKING:
@@ -93,7 +94,7 @@ class Log[T](LogClient[T]):
         return str(self._machine)
 
     def _run_on(self, node: Node[Any, Any], running: RunningNode, host: MachineHost) -> None:
-        self._service = LogService(node, running, host, self._machine, self._limits)
+        self._service = LogService(node, running, host, self._machine, self._limits, self._port.form)
 
     @property
     def _started(self) -> LogService:
@@ -145,7 +146,7 @@ class _Port:
         return await self.log._answer_client(request)
 
     def status(self) -> LogStatus | None:
-        return None
+        return status_of(self.log._service.deliveries) if self.log._service else None
 
     def findings(self) -> Iterable[Finding]:
-        return ()
+        return findings_of(self.log._service.deliveries) if self.log._service else ()

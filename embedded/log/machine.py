@@ -18,6 +18,7 @@ from ...machines.sqlite.failures import damaged, is_local, storage_errors
 from ...machines.sqlite.machine import SqliteMachine
 from . import first_version
 from .changes import Change, Position, Truncate
+from .positions import Positions
 from .state import State
 from .tables import SCHEMA, VERSION_2, Unreadable, has_version_2
 
@@ -38,6 +39,8 @@ class LogMachine(SqliteMachine[Change, Any]):
         super().__init__(path, schema=SCHEMA, migrations=[VERSION_2], apply=self._apply, apply_on="all")
         self.state: State | None = None
         """None at version 1."""
+        self.positions: Positions | None = None
+        """None until the file is open."""
         self._has_truncated = self._is_truncating = False
         """Whether a proposal has truncated since the last commit, and since the last step of upkeep."""
 
@@ -58,6 +61,7 @@ class LogMachine(SqliteMachine[Change, Any]):
         db.is_lent = True
         try:
             self.state = State(db, self._read_volume) if has_version_2(db) else None
+            self.positions = Positions(db, self.state)
         except (Unreadable, TypeError, ValueError) as error:  # The latter two come from rows that were edited.
             raise damaged(self._path, error) from error
         finally:
@@ -77,14 +81,19 @@ class LogMachine(SqliteMachine[Change, Any]):
 
     def _apply(self, db: Connection, context: ApplyContext, change: Change) -> list[Appended] | Position:
         self._has_truncated |= type(change) is Truncate
+        positions = cast("Positions", self.positions)
         if self.state is None:
-            return cast("list[Appended] | Position", first_version.apply(db, context.time_ns, change))
+            result = cast("list[Appended] | Position", first_version.apply(db, context.time_ns, change))
+            positions.follow(change)
+            return result
         try:
-            return self.state.apply(context.time_ns, change)
+            result = self.state.apply(context.time_ns, change)
+            positions.follow(change)
         except ProposalRejected, StorageError:
             raise
         except Exception as error:  # The memory may hold a part of the proposal, so the node must open the file again.
             raise BatchLost(named(error)) from error
+        return result
 
     # -- room ---------------------------------------------------------------------------------------
 

@@ -9,6 +9,7 @@ from sqlite3 import Connection
 from typing import NamedTuple
 
 from ...api.records import PAGE_BYTES, PAGE_RECORDS, LogInfo, ReadRecords, RecordPage, StoredRecord
+from .delivery_rows import deliveries_of
 from .streams import MILESTONE, Glimpse, Stream, Tip, links_in
 from .tables import STEP_BYTES, STEP_RECORDS, Head, chunk_at, has_version_2, head_of, is_restored, records_from, time_of
 
@@ -102,17 +103,33 @@ def _in_stream(stream: Stream, name: str, versions: range) -> Iterator[tuple[int
             yield offsets.get(version, 0), name, version
 
 
+def to_deliver(start: int, limit: int, incarnation: int, db: Connection) -> tuple[list[StoredRecord], int]:
+    """A page of one incarnation's records. If that is an earlier incarnation, also the time of its last record."""
+    head = head_of(db)
+    eras = [(0, 0), *db.execute("SELECT first_offset, incarnation FROM eras ORDER BY first_offset"), (head.last + 1, 0)]
+    if start > head.last:
+        return [], 0
+    after = bisect_right(eras, start, key=itemgetter(0))
+    end = eras[after][0] - 1
+    records = records_of(ReadRecords(limit=limit), Found(RecordPage(head.first, end, start, 0, [])), None, db)
+    return records or [], time_of(db, head, end) if eras[after - 1][1] < incarnation else 0
+
+
 def info_of(incarnation: int, db: Connection) -> LogInfo:
     cursors = db.execute("SELECT * FROM cursors ORDER BY name").fetchall()
     restored = [row[0] for row in cursors if is_restored(row, incarnation)]
-    return LogInfo(*head_of(db)[:3], {row[0]: row[1] for row in cursors}, restored)
+    return LogInfo(*head_of(db)[:3], {row[0]: row[1] for row in cursors}, restored, _passed(db))
+
+
+def _passed(db: Connection) -> dict[str, int]:
+    return {name: each.offset for name, each in sorted(deliveries_of(db).items())} if has_version_2(db) else {}
 
 
 def first_to_keep(limits: Limits, now_ns: int, db: Connection) -> int | None:
-    """The offset before which to truncate next, or None if the log is within its limits."""
+    """The offset before which to truncate next, or None if the log is within its limits or a delivery lags."""
     head, before = head_of(db), None
-    size = head.size_bytes
-    for offset, time_ns, data in islice(records_from(db, head.first), STEP_RECORDS):
+    size, free = head.size_bytes, min(_passed(db).values(), default=head.last) + 1 - head.first
+    for offset, time_ns, data in islice(records_from(db, head.first), min(free, STEP_RECORDS)):
         is_old = limits.age_ns is not None and time_ns < now_ns - limits.age_ns
         if not (is_old or (limits.size_bytes is not None and size > limits.size_bytes)):
             break

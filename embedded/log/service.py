@@ -10,7 +10,9 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import astuple, replace
 
+from ...api.deliveries import DeliveryRequest
 from ...api.method import TIMEOUT_MAX_S, Empty, Timed
+from ...api.record_json import JsonForm
 from ...api.records import (
     OFFSET_MAX,
     Append,
@@ -36,6 +38,7 @@ from ...machines.hosts.interface import MachineHost, no_query
 from ...raft.core.level import LevelTooLow
 from ..running_node import RunningNode
 from .changes import Appends, Change, Convert, FirstAppend, FirstAppends, FirstSetCursor, SetCursor, Truncate
+from .deliveries import Deliveries
 from .machine import LogMachine
 from .queries import Found, Limits, find, first_to_keep, info_of, records_of
 from .streams import Glimpse, Tip
@@ -60,7 +63,13 @@ class LogService:
     """Serves one ``Log``. Create it on the node's loop."""
 
     def __init__(
-        self, node: Node[Change, Any], running: RunningNode, host: MachineHost, machine: LogMachine, limits: Limits
+        self,
+        node: Node[Change, Any],
+        running: RunningNode,
+        host: MachineHost,
+        machine: LogMachine,
+        limits: Limits,
+        form: JsonForm,
     ) -> None:
         self._node, self._running, self._host, self._machine = node, running, host, machine
         self._owner_loop = OwnerLoop()
@@ -69,7 +78,9 @@ class LogService:
         self.entropy, self._incarnation = directory.entropy, directory.incarnation
         self._salt = int.from_bytes(self.entropy(8)) % OFFSET_MAX
         running.server.loop.lazy.expect_batches()
-        self._upkeep = asyncio.create_task(self._keep_up(limits), name="fencepost-log-upkeep")
+        self.deliveries = Deliveries(node, running, machine, form)
+        work = self._keep_up(limits), self.deliveries.run()
+        self._upkeep = [asyncio.create_task(each, name="fencepost-log-upkeep") for each in work]
         running.server.closers.append(self._stop_upkeep)
 
     @property
@@ -92,17 +103,20 @@ class LogService:
                 query = partial(info_of, self._incarnation)
                 return await self._node.read(query, consistency=request.consistency, timeout_s=timeout_s)
             case TruncateRecords():
+                await self.deliveries.let_pass(request.before)
                 return Truncated((await self._propose(Truncate(request.before), timeout_s)).offset)
             case SaveCursor() if request.incarnation not in (0, self._incarnation):
                 return CursorSaved(None, (await self._node.read(head_of, timeout_s=timeout_s)).last, is_restored=True)
             case SaveCursor():
-                change = SetCursor(request.name, request.offset, request.time_ns, request.rewind)
+                change = SetCursor(request.name, request.offset, request.time_ns, request.rewind, stream=request.stream)
                 return await self._set_cursor(change, timeout_s)
             case ConfirmCursor():
                 return await self._set_cursor(SetCursor(request.name, None, confirms=True), timeout_s)
             case DeleteCursor():
                 await self._propose(FirstSetCursor(request.name, None), timeout_s)
                 return Empty()
+            case DeliveryRequest():
+                return await self.deliveries.answer(request, timeout_s)
         raise TypeError(f"{request!r} is not a request of a log")
 
     # -- proposals ----------------------------------------------------------------------------------
@@ -122,6 +136,9 @@ class LogService:
         return max(deadline - now(), 0.001)
 
     async def _append(self, appends: list[Append], timeout_s: float) -> Any:
+        if not self.deliveries.have_begun:
+            timeout_s = await self._catch_up(timeout_s, is_needed=True)
+            await self.deliveries.begin(timeout_s)
         if self._machine.state is None:
             first = [
                 FirstAppend(each.id, each.records, each.expected)
@@ -225,7 +242,8 @@ class LogService:
             try:
                 while running.watch.leadership().leads:
                     query = partial(first_to_keep, limits, running.server.loop.cluster_time_ns())
-                    if any(limits) and (before := await self._node.read(query, consistency="stale")) is not None:
+                    may_truncate = any(limits) and self.deliveries.have_begun
+                    if may_truncate and (before := await self._node.read(query, consistency="stale")) is not None:
                         await self._node.propose(Truncate(before))
                     elif (state := self._machine.state) is not None and state.ids.has_old:
                         began = now()
@@ -238,5 +256,6 @@ class LogService:
                     _LOG.warning("log_not_truncated", error=error.message, next_step=error.next_step)
 
     async def _stop_upkeep(self) -> None:
-        self._upkeep.cancel()
-        await asyncio.wait([self._upkeep])
+        for task in self._upkeep:
+            task.cancel()
+        await asyncio.wait(self._upkeep)

@@ -8,10 +8,10 @@ from msgspec.msgpack import encode
 from xxhash import xxh3_64_intdigest as hash_of
 
 from ...api.records import Append, Appended, AppendStatus
-from . import first_version, tables
-from .changes import Appends, Change, Convert, Position, SetCursor, Truncate, in_second_form
+from . import delivery_rows, first_version, tables
+from .changes import Appends, Change, Convert, DeliveryChange, Position, SetCursor, Truncate, in_second_form
 from .ids import AppendIds, Earlier
-from .streams import Tips
+from .streams import Stream, Tips
 
 _APPENDED = AppendStatus.APPENDED
 
@@ -30,13 +30,30 @@ class State:
             case Appends():
                 return self._append(time_ns, change)
             case SetCursor():
-                return tables.set_cursor(db, change)
+                return self._set_cursor(change)
             case Truncate():
+                delivery_rows.check_truncation(db, change.before)
                 self.tips.forget(gone := tables.truncate(db, change.before))
                 self.ids.forget(gone.stop)
             case Convert():
                 self.ids.convert()
+            case _ if isinstance(change, DeliveryChange):
+                return delivery_rows.apply(db, change)
         return Position(*tables.head_of(db)[:2])
+
+    def stream(self, name: str, first: int) -> Stream:
+        return Stream(self._db, name, first, self.tips.glimpse(name).tip)
+
+    def _set_cursor(self, change: SetCursor) -> Position:
+        db, version = self._db, 0
+        if (position := tables.set_cursor(db, change)).offset is not None and not change.confirms:
+            if change.stream:
+                first = tables.head_of(db).first
+                version = self.stream(change.stream, first).last_before(max(position.offset + 1, first)).version
+            db.execute(
+                "UPDATE cursors SET stream = ?, version = ? WHERE name = ?", (change.stream, version, change.name)
+            )
+        return position
 
     def _append(self, time_ns: int, change: Appends) -> list[Appended]:
         db, tips, known = self._db, self.tips, self.ids.known(change.appends)

@@ -94,6 +94,10 @@ class Tips:
     def version_of(self, name: str) -> int:
         return self._known[name] >> _OFFSET_BITS
 
+    def versions_among(self, names: dict[str, int]) -> dict[str, int]:
+        """The versions of those of these streams that the latest proposal with streams has named."""
+        return {name: self.version_of(name) for name in self._known.keys() & names.keys()}
+
     def add(self, name: str, offset: int) -> None:
         """Call this for each record of the proposal, in order, with an empty name if it has no stream."""
         version = previous = 0

@@ -14,15 +14,22 @@ class Rations:
         self._earlier = self._taken = 0
         """The bytes that were admitted before and after the last measurement. Neither may have been on the disk yet."""
 
+    def full_nodes(self) -> list[str]:
+        """The nodes for whose disks appends are refused. It is empty if they are not."""
+        if (room := self._engine._room) is None:
+            return []
+        full, configuration = self._decider.full_members(), self._raft.configuration
+        if room.is_full or (full and not is_majority(configuration, {*configuration.members}.difference(full))):
+            return sorted({*full, self._raft.node_id} if room.is_full else full)
+        return []
+
     def take(self, proposal: bytes) -> None:
         """Raises :class:`LogFull`, or :class:`Busy` if only the next measurement can tell."""
         if (room := self._engine._room) is None or not self._engine._takes_room(proposal):
             return
         if room is not self._room:
             self._room, self._earlier, self._taken = room, self._taken, 0
-        full, configuration = self._decider.full_members(), self._raft.configuration
-        if room.is_full or (full and not is_majority(configuration, {*configuration.members}.difference(full))):
-            nodes = ", ".join(sorted({*full, self._raft.node_id} if room.is_full else full))
+        if nodes := ", ".join(self.full_nodes()):
             raise LogFull(f"nothing was appended, because the disk of the log is nearly full on {nodes}")
         if self._earlier + self._taken + len(proposal) > room.proposal_bytes:
             raise Busy("the log's disk is nearly full, so appends wait until its room is measured again")

@@ -64,7 +64,7 @@ class Verdicts:
         self.gate = ProgramGate(shared, site.directory, self.sequencer)
         self.stalls = StallWatch(shared, checker.survives, transfers, randomness, self.sequencer, self._reports)
         self.compares = program.compares
-        self._rations = Rations(loop, program.engine, self.decider) if program.engine and program.is_ours else None
+        self.rations = Rations(loop, program.engine, self.decider) if program.engine and program.is_ours else None
         loop.listen(MachineMessage, self._heard)
         loop.listen(Stalled, self.stalls.heard)
         self.observers: list[LoopObserver] = [checker, self.decider, self.gate, self.sequencer, self.stalls]
@@ -93,8 +93,8 @@ class Verdicts:
             raise Busy("too few voters could replay the proposal now; see fencepost machine status")
         if trouble := self.sequencer.trouble:
             raise Busy(f"the leader is stalled: {trouble}")
-        if self._rations is not None and self._site.loop.raft.role is Role.LEADER:
-            self._rations.take(proposal)
+        if self.rations is not None and self._site.loop.raft.role is Role.LEADER:
+            self.rations.take(proposal)
         return self.gate.admits(proposal)
 
     def _own_vote(self) -> None:

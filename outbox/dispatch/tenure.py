@@ -227,8 +227,8 @@ class Tenure:
             self._unrecorded.delivered(operation_id, entry_index)
 
     def _submitted(self, commands: list[CommandRecord]) -> None:
-        if self._unrecorded is not None and self._unrecorded.repeated_entries:
-            self._unrecorded.mark_enqueued(commands)
+        if self._unrecorded is not None:
+            self._unrecorded.mark_new(commands)
         for command in commands:
             if command.deadline_ns:
                 self._deadlines.watch((command,))

@@ -18,7 +18,7 @@ from ..state.command_state import CommandState
 from ..state.follow_ups import origin_of
 from ..state.receipt import enqueuing_entry
 from ..state.record import AT_REST, CommandRecord
-from ..state.uncertainty import UNRECORDED, incarnation_start
+from ..state.uncertainty import UNRECORDED, incarnation_start, is_of_earlier_record
 from .context import EffectsContext, ManagedResource
 from .policy import began_ns
 from .proposing import propose
@@ -129,9 +129,14 @@ class UnrecordedAttempts:
         own = (each.time_ns for each in activations if each.activation.token.incarnation == self._token.incarnation)
         return command.submitted_ns <= min(own, default=0)
 
-    def mark_enqueued(self, commands: list[CommandRecord]) -> None:
-        """Mark the new commands that ``repeated_entries`` have enqueued, unless their resource recognises a repeat."""
-        for each in commands:
+    def mark_new(self, commands: list[CommandRecord]) -> None:
+        """Mark the new commands that an earlier incarnation may have made too.
+
+        Those that ``repeated_entries`` have enqueued are marked only if their resource would not recognise a repeat.
+        """
+        if self._start.term:
+            self.mark_late([*filter(is_of_earlier_record, commands)])
+        for each in commands if self.repeated_entries else ():
             if (since_ns := self.repeated_entries.get(enqueuing_entry(each.receipt) or 0)) is None:
                 continue
             managed, delay_ns = self._context.resources.get(each.resource), each.not_before_ns - each.submitted_ns

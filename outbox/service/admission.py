@@ -221,6 +221,11 @@ class Admission:
         limits, room = self.limits(name) or Limits(), self._due_room(name)
         return 2 * room.commands >= limits.commands and 2 * room.payload_bytes >= limits.payload_bytes
 
+    def room_in_first_half(self, name: str) -> Limits:
+        """How many more due commands and bytes would leave half of the resource's limits to other callers."""
+        limits, room = self.limits(name) or Limits(), self._due_room(name)
+        return Limits(room.commands - limits.commands // 2, room.payload_bytes - limits.payload_bytes // 2)
+
     def scheduled_share(self, name: str) -> float:
         """The share of its limits that the resource's scheduled commands use."""
         return self._share(name, _SCHEDULED)

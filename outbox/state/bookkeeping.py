@@ -2,12 +2,12 @@
 
 from collections import deque
 
-from ...base.levels import FAILED_FOLLOW_UPS_LEVEL, FIRST_ENDING_LEVEL
+from ...base.levels import FIRST_ENDING_LEVEL
 from ...base.token import FencingToken
 from ...raft.core.entry import Entry
 from .command_state import CommandState
+from .delivery_ids import has_no_caller
 from .loss_table import CommandLoss
-from .on_end import is_follow_up_id
 from .record import AT_REST, FINAL, TERMINAL, CommandRecord, HistoryRow
 from .runs import note_run
 from .state import ActivationRecord, ElectionRecord, OutboxState
@@ -100,7 +100,7 @@ def _end(state: OutboxState, entry: Entry, command: CommandRecord, before: Comma
     is_refused = command.state is _FAILED and before is not _DEAD
     if command.state is _DEAD:
         state.dead[command.resource][command.index] = command
-    elif is_refused and state.level >= FAILED_FOLLOW_UPS_LEVEL and is_follow_up_id(command.operation_id):
+    elif is_refused and has_no_caller(command.operation_id, state.level):
         state.failed_follow_ups[command.resource][command.index] = command
     elif command.state in FINAL:
         state.ended.append(command)

@@ -4,12 +4,12 @@ Such a command may already be in the archive, whose blocks never change. The com
 with its index and history, and lookups skip the archived copy until the retention removes that copy.
 """
 
-from ...base.levels import DOUBT_LEVEL, FAILED_FOLLOW_UPS_LEVEL, REPLACEMENT_LEVEL
+from ...base.levels import DOUBT_LEVEL, REPLACEMENT_LEVEL
 from ...raft.core.entry import Entry
 from ...raft.core.level import SUPPORTED_LEVEL
 from .bookkeeping import expand
 from .command_state import CommandState
-from .on_end import is_follow_up_id
+from .delivery_ids import has_no_caller
 from .record import TERMINAL, CommandRecord
 from .related_ids import replacement_id
 from .state import OutboxState
@@ -47,8 +47,7 @@ def replacement_in(error: str, operation_id: str) -> str:
 
 
 def was_dismissed(command: CommandRecord, level: int) -> bool:
-    is_follow_up = level >= FAILED_FOLLOW_UPS_LEVEL and is_follow_up_id(command.operation_id)
-    return is_follow_up and command.error.endswith(DISMISSED)
+    return command.error.endswith(DISMISSED) and has_no_caller(command.operation_id, level)
 
 
 def why_final(command: CommandRecord, level: int) -> str:

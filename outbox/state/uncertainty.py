@@ -14,6 +14,7 @@ from . import earlier_levels
 from .bookkeeping import HISTORY_ROWS_MAX, begin_change, finish_change, is_current
 from .codec import Uncertain
 from .command_state import CommandState
+from .delivery_ids import delivered
 from .follow_up_ids import DEV_INCARNATIONS_FROM
 from .on_end import is_follow_up_id, is_timer
 from .operation_id import believed_time_ns, has_uuid_variant
@@ -57,7 +58,9 @@ class IncarnationStart(NamedTuple):
 
     def inherited(self, command: CommandRecord) -> bool:
         """Whether an earlier incarnation may have executed the command, and its history does not show that yet."""
-        if command.term >= self.term or command.state not in _MARKABLE or command.not_before_ns > self.time_ns:
+        if command.term >= self.term and not is_of_earlier_record(command):
+            return False
+        if command.state not in _MARKABLE or command.not_before_ns > self.time_ns:
             return False
         if is_timer(command.resource, command.effect):
             return False
@@ -93,6 +96,14 @@ class IncarnationStart(NamedTuple):
 
 
 _NEVER_RESTORED = IncarnationStart(1, 0, 0)
+
+
+def is_of_earlier_record(command: CommandRecord) -> bool:
+    """Whether a delivery has made the command from a record that an earlier incarnation may have delivered too.
+
+    It then gives the command a not-before time, which is the earliest at which that can have happened.
+    """
+    return command.not_before_ns > 0 and delivered(command.operation_id) is not None
 
 
 def incarnation_start(state: OutboxState, incarnation: int, term: int, now_ns: int) -> IncarnationStart:
@@ -163,6 +174,8 @@ def _may_repeat_lost_id(state: OutboxState, command: CommandRecord, start: Incar
     if command.state is CommandState.SUCCEEDED or not start.may_have_lost(name, command.submitted_ns):
         return False
     if command.receipt or is_follow_up_id(name) or is_confirmed(state, command, start):
+        return False
+    if delivered(name) and not command.not_before_ns:
         return False
     for row in (row for row in command.rows if row.time_ns > start.time_ns):
         # A redrive's row has the token of the last attempt. If that is from before the restore, the redrive has needed

@@ -52,24 +52,34 @@ def test_the_proposals_of_version_2_have_these_bytes_results_and_rows(tmp_path):
     ]
     for proposal, result in [
         (["write", appends, 3, 99], [[0, 32, ""], [0, 34, ""], [2, 1, "t"], [0, 35, ""]]),
-        (["save", "c", 1, 7, False, 3, False], {"offset": 1, "last": 35}),
-        (["save", "c", 2, 7, False, 4, False], {"offset": None, "last": 35, "is_restored": True}),
-        (["save", "c", None, 0, False, 4, True], {"offset": 1, "last": 35}),
+        (["save", "c", 1, 7, False, 3, False, "s"], {"offset": 1, "last": 35}),
+        (["save", "c", 2, 7, False, 4, False, ""], {"offset": None, "last": 35, "is_restored": True}),
+        (["save", "c", None, 0, False, 4, True, ""], {"offset": 1, "last": 35}),
         (["convert"], {"offset": 1, "last": 35}),
+        (["begin", "d", False, 3], {"offset": 0, "last": 35}),
+        (["advance", "d", 0, 9], {"offset": 9, "last": 35}),
+        (["rewind", "d", 77, 5, 3], {"offset": 4, "last": 35}),
+        (["advance", "d", 0, 12], {"offset": 4, "last": 35}),
+        (["advance", "d", 77, 6], {"offset": 6, "last": 35}),
+        (["rewind", "d", 77, 5, 3], {"offset": 6, "last": 35}),
+        (["confirm", "d", 4], {"offset": 6, "last": 35}),
+        (["begin", "d", True, 5], {"offset": 6, "last": 35}),
+        (["begin", "e", True, 4], {"offset": 35, "last": 35}),
+        (["forget", "e", 88], {"offset": None, "last": 35}),
     ]:
         assert proposals.encode(change := proposals.decode(encode(proposal))) == encode(proposal)
         assert decode(results.encode(log.apply(ApplyContext(2, 1, 7, 2), change))) == result
     log.commit(2, b"", 0)
     with log.view() as db:
-        rows = [
-            db.execute(f"SELECT * FROM {name}").fetchall() for name in ("eras", "cursors", "milestones", "progress")
-        ]
+        tables = "eras", "cursors", "milestones", "progress", "deliveries"
+        *rows, deliveries = [db.execute(f"SELECT * FROM {name}").fetchall() for name in tables]
         [(number, last, ids)], [(linked, links)] = (
             db.execute("SELECT * FROM appends"),
             db.execute("SELECT * FROM links"),
         )
     log.close()
-    assert rows == [[(1, 3, 99)], [("c", 1, 4)], [("s", 32, 32)], [(0, 0, 0, 0, 0)]]
+    assert rows == [[(1, 3, 99)], [("c", 1, 4, "s", 1)], [("s", 32, 32)], [(0, 0, 0, 0, 0)]]
+    assert deliveries == [("d", 6, 4, 77, 5, 3), ("e", None, 4, 88, 36, 4)]
     assert (number, last, unpacked(ids)) == (
         3,
         35,
@@ -77,7 +87,7 @@ def test_the_proposals_of_version_2_have_these_bytes_results_and_rows(tmp_path):
     )
     names, versions, previous = ["s"] * 32 + ["t", "s", ""], [*range(1, 33), 1, 33, 0], [*range(32), 0, 32, 0]
     assert (linked, unpacked(links), links[:4].hex()) == (35, [names, versions, previous], "795ea336")
-    assert fingerprint(VERSION_2).hex() == "a2e4305607e592f4d404d8fd00f5239a"
+    assert fingerprint(VERSION_2).hex() == "72b2fa5c319174bdbf0215cbbe42a177"
 
 
 @simulated

@@ -1,0 +1,266 @@
+"""Deliveries: each record becomes one command, through failovers, outages, rebuilds and restores."""
+
+from collections import Counter
+from dataclasses import dataclass
+from datetime import timedelta
+
+import pytest
+
+from fencepost import (
+    ConfigurationError,
+    NotFound,
+    Outbox,
+    Permanent,
+    ProposalRejected,
+    Record,
+    Retry,
+    Retryable,
+    WrongState,
+)
+from fencepost.api.cluster import UpgradeCluster
+from fencepost.embedded.log import delivering
+from fencepost.outbox.status import Severity
+from fencepost.raft.core import level as levels
+
+from ...machines.disk.support import pass_time, simulated
+from .support import logs
+
+pytestmark = pytest.mark.slow
+
+
+@dataclass
+class Moved:
+    cents: int
+
+
+class Target:
+    """A provider that recognises a repeated id."""
+
+    def __init__(self, outbox=None, name="target", kind=Moved, delivery=None, guarantee="keyed", **resource):
+        self.outbox, self.taken, self.calls, self.failure = outbox or Outbox(), {}, Counter(), lambda record: None
+        self.outbox.handlers(name, guarantee=guarantee, allow_duplicates=guarantee == "naked", **resource)
+
+        @self.outbox.effect(name, resource=name, payload=Record[kind])
+        async def take(context, record):
+            if error := self.failure(record):
+                raise error
+            self.calls[context.operation_id] += 1
+            self.taken.setdefault(context.operation_id, record)
+
+        self.effect = self.outbox.deliver(take, **delivery or {})
+
+    @property
+    def offsets(self):
+        return sorted(each.offset for each in self.taken.values())
+
+
+def delivering_to(target, nodes=3, record_type=Moved, **log):
+    return logs(nodes, log={"record_type": record_type, **log}, outbox=target.outbox)
+
+
+async def fill(log, count, streams=3):
+    return await log.append(*map(Moved, range(count)), stream=[f"s{n % streams}" for n in range(count)])
+
+
+async def status_of(cluster):
+    async with cluster.client() as client:
+        return await client.status()
+
+
+async def findings_in(cluster):
+    return {(each.subject, each.name, each.cause): each for each in (await status_of(cluster)).findings}
+
+
+@simulated
+async def test_a_handler_gets_each_record_once_and_each_stream_in_order_through_failovers():
+    async with delivering_to(target := Target()) as cluster, cluster.client() as client:
+        log = client.log(Moved)
+        for _ in range(3):
+            await fill(log, 300)
+            await log.append(Moved(1), Moved(2))
+            await cluster.restart(await cluster.leader(), hand_over=False)
+        await pass_time(10)
+        records = await log.read()
+        assert sorted(target.taken) == sorted(f"delivery:target:{each.key}" for each in records)
+        for stream in ("s0", "s1", "s2", None):
+            in_stream = [each for each in records if each.stream == stream]
+            assert [each for each in target.taken.values() if each.stream == stream] == in_stream
+        assert (await log.info()).deliveries == {"target": 906}
+        assert ((await status_of(cluster)).log.deliveries["target"].lag, await findings_in(cluster)) == (0, {})
+
+
+@simulated
+async def test_a_delivery_takes_only_its_prefix_and_one_that_starts_next_misses_no_append_of_its_program():
+    early = Target(delivery={"prefix": "s1"})
+    async with delivering_to(early, 1) as cluster:
+        await fill(cluster.machines["n1"], 6)
+        await cluster.stop("n1")
+        late = Target(early.outbox, "late", delivery={"start": "next"})
+        await cluster.start("n1")
+        await fill(cluster.machines["n1"], 3)
+        await pass_time(1)
+        assert (early.offsets, late.offsets) == ([2, 5, 8], [7, 8, 9])
+
+
+@simulated
+async def test_a_stopped_target_holds_its_records_on_disk_and_delays_no_other_delivery(monkeypatch):
+    monkeypatch.setattr(delivering, "READ_AHEAD", 40)
+    down = Target()
+    up, down.failure = Target(down.outbox, "other"), lambda record: Retryable("down")
+    async with delivering_to(down, max_age=timedelta(seconds=1)) as cluster:
+        log = cluster.machines[await cluster.follower()]
+        await fill(log, 200)
+        await pass_time(5)
+        shown = (await status_of(cluster)).log
+        assert (len(up.taken), shown.deliveries["other"].lag) == (200, 0)
+        assert (shown.first, shown.deliveries["target"].unfinished, shown.deliveries["target"].lag) == (41, 40, 200)
+        with pytest.raises(ProposalRejected, match="delivery 'target' has yet to pass offset 41"):
+            await log.truncate(before=42)
+        await cluster.restart(await cluster.leader())
+        await pass_time(5)
+        assert (await status_of(cluster)).log.deliveries["target"].unfinished == 40
+        down.failure = lambda record: None
+        await pass_time(120)
+        assert (down.offsets, (await log.info()).first) == ([*range(1, 201)], 201)
+
+
+@simulated
+async def test_a_delivery_leaves_half_of_a_small_limit_to_other_callers():
+    target = Target(max_pending=10)
+    target.failure = lambda record: Retryable("down")
+    async with delivering_to(target, 1) as cluster:
+        await fill(cluster.machines["n1"], 50)
+        await pass_time(2)
+        assert (await status_of(cluster)).log.deliveries["target"].unfinished == 5
+        target.failure = lambda record: None
+        await pass_time(120)
+        assert target.offsets == [*range(1, 51)]
+
+
+@simulated
+async def test_a_failed_record_is_a_finding_until_it_is_redriven_or_dismissed_and_too_many_stop_the_delivery(
+    monkeypatch,
+):
+    monkeypatch.setattr(delivering, "READ_AHEAD", 2)
+    target = Target()
+    target.failure = lambda record: Permanent("refused") if record.offset < 3 else None
+    async with delivering_to(target, 1) as cluster, cluster.client() as client:
+        await fill(log := client.log(Moved), 4)
+        await pass_time(2)
+        found = await findings_in(cluster)
+        assert set(found) == {("resource", "target", "failed-follow-up"), ("delivery", "target", "stalled")}
+        assert (target.offsets, found["delivery", "target", "stalled"].severity) == ([], Severity.DEGRADED)
+        first, second = (f"delivery:target:{each.key}" for each in await log.read(limit=2))
+        target.failure = lambda record: None
+        await client.redrive(first)
+        await client.discard(second)
+        await pass_time(2)
+        assert (target.offsets, await findings_in(cluster)) == ([1, 3, 4], {})
+        with pytest.raises(WrongState, match="discarded"):
+            await client.redrive(second)
+
+
+@simulated
+async def test_a_record_that_cannot_become_a_command_stops_the_delivery_until_it_is_skipped():
+    target = Target(kind=bytes)
+    async with delivering_to(target, record_type=bytes) as cluster:
+        log = cluster.machines[await cluster.follower()]
+        for data in (b'"abcd"', b"\xff" * 900_000, b"{ }"):
+            await log.append(data)
+        await pass_time(2)
+        assert (await findings_in(cluster))["delivery", "target", "undeliverable"].remedy.endswith("skip target 2")
+        with pytest.raises(WrongState, match="has not stopped at record 3"):
+            await log.skip_record("target", 3)
+        await log.skip_record("target", 2)
+        await pass_time(2)
+        assert ([each.data for each in target.taken.values()], await findings_in(cluster)) == ([b'"abcd"', b"{ }"], {})
+
+
+@simulated
+async def test_a_log_of_bytes_delivers_json_and_a_typed_clients_records_as_fields():
+    async with delivering_to(target := Target(), 1, bytes) as cluster, cluster.client() as client:
+        await client.log().append(b'{\n"cents": 5}')
+        await client.log(Moved).append(Moved(7))
+        await pass_time(1)
+        assert [each.data for each in target.taken.values()] == [Moved(5), Moved(7)]
+
+
+@simulated
+async def test_a_field_that_the_leaders_program_lacks_is_not_dropped():
+    async with delivering_to(target := Target(), 1) as cluster, cluster.client() as client:
+        await client.log(dict).append({"cents": 5, "fee": 1})
+        await pass_time(2)
+        assert "data.fee" in (await findings_in(cluster))["resource", "target", "unknown-field"].message
+        assert not target.taken
+
+
+@simulated
+async def test_a_rebuild_uses_new_ids_and_ends_the_earlier_commands_of_its_records_only():
+    target = Target(retry=Retry(max_attempts=1))
+    target.failure = lambda record: Retryable("down") if record.offset == 5 else None
+    async with delivering_to(target) as cluster, cluster.client() as client:
+        log = cluster.machines[await cluster.follower()]
+        await fill(log, 9)
+        await pass_time(2)
+        assert target.offsets == [1, 2, 3, 4, 6, 7, 9]
+        with pytest.raises(WrongState, match="not paused"):
+            await log.rebuild_delivery("target")
+        await client.pause("target")
+        with pytest.raises(NotFound, match="target"):
+            await log.rebuild_delivery("targte")
+        with pytest.raises(ProposalRejected, match="to 10, the delivery's next"):
+            await log.rebuild_delivery("target", 11)
+        await log.rebuild_delivery("target", 4)
+        await cluster.restart(await cluster.leader(), hand_over=False)
+        target.failure = lambda record: None
+        await client.resume("target")
+        await pass_time(5)
+        assert (target.offsets, await findings_in(cluster)) == ([1, 2, 3, 4, 4, 5, 6, 6, 7, 7, 8, 9, 9], {})
+
+
+@simulated
+async def test_a_removed_delivery_is_a_finding_until_it_is_deleted_and_its_name_then_gets_new_ids():
+    async with delivering_to(target := Target(), 1) as cluster, cluster.client() as client:
+        await fill(log := client.log(Moved), 2)
+        await pass_time(1)
+        with pytest.raises(WrongState, match="declares"):
+            await log.delete_delivery("target")
+        await cluster.stop("n1")
+        target.outbox._deliveries.clear()
+        await cluster.start("n1")
+        await fill(log, 1)
+        assert (await findings_in(cluster))["delivery", "target", "undefined"].severity is Severity.DEGRADED
+        await log.delete_delivery("target")
+        assert ((await log.info()).deliveries, await findings_in(cluster)) == ({}, {})
+        await cluster.stop("n1")
+        target.outbox.deliver(target.effect)
+        await cluster.start("n1")
+        await pass_time(2)
+        assert target.offsets == [1, 1, 2, 2, 3]
+
+
+@simulated
+async def test_before_the_upgrade_a_delivery_is_a_finding_and_retention_waits_for_it(monkeypatch):
+    monkeypatch.setattr(levels, "SUPPORTED_LEVEL", 8)
+    async with delivering_to(target := Target(), max_bytes=1) as cluster, cluster.client() as client:
+        await client.log(Moved).append(Moved(1), Moved(2))
+        await pass_time(3)
+        assert "cluster upgrade" in (await findings_in(cluster))["delivery", "target", "stalled"].remedy
+        monkeypatch.setattr(levels, "SUPPORTED_LEVEL", 9)
+        await client.ask(UpgradeCluster(), leader=True)
+        await pass_time(5)
+        assert (target.offsets, await findings_in(cluster)) == ([1, 2], {})
+
+
+def test_a_wrong_declaration_is_explained():
+    target = Target()
+    with pytest.raises(ConfigurationError, match="defined twice"):
+        target.outbox.deliver(target.effect)
+    with pytest.raises(ConfigurationError, match="no effect of this outbox"):
+        Outbox().deliver(target.effect)
+    with pytest.raises(ConfigurationError, match="not a name"):
+        target.outbox.deliver(target.effect, name="a:b")
+    with pytest.raises(ConfigurationError, match='"first" or "next"'):
+        target.outbox.deliver(target.effect, name="b", start="last")
+    with pytest.raises(ConfigurationError, match="whole records"):
+        target.outbox.deliver(target.outbox.declare("bare", resource="target", payload=Moved))
