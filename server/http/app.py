@@ -11,20 +11,26 @@ from starlette.types import Message, Receive, Scope, Send
 from ...base.errors import Busy, FencepostError, NotFound
 from ...transport.address import Resolver
 from ...transport.http.messages import CONNECTION, HttpAnswer, json_answer
-from ...transport.http.port import HttpPort
+from ...transport.http.port import CONNECTIONS_MAX, HttpPort
 from ...transport.http.probes import Probes
 from ..config.configured_node import ConfiguredNode
 from ..config.doors import door_of
 from . import cluster, commands, losses, openapi, page, resources, scopes
 from .backend import REQUESTS_MAX, Backend
 from .callers import Callers
+from .followers import FOLLOWERS_MAX
+from .log import cursors, deliveries, records
 from .metrics import scrape
 from .pacing import Pacer
-from .prepared import PreparedSubmission
+from .prepared import PreparedAppend, PreparedSubmission
 from .routes import BODY_BYTES_MAX, ApiRequest, Json, Refusal, Route, decode_query, error_answer, path_prefix, read_body
 from .view import ProbeView
 
-ROUTES = (*commands.ROUTES, *resources.ROUTES, *cluster.ROUTES, *losses.ROUTES, *scopes.ROUTES)
+ROUTES = tuple(
+    route
+    for part in (commands, resources, cluster, losses, scopes, records, cursors, deliveries)
+    for route in part.ROUTES
+)
 _ROUTES_BY_PATH = {
     path: (
         compile_path(path.replace("}", ":path}"))[0],
@@ -81,8 +87,12 @@ class NodeApp:
         query = decode_query(scope["query_string"], route.query)
         data = await read_body(self._backend, route, headers, receive) if route.method == "POST" else b""
         call = ApiRequest(self._backend, session, route, scope, headers, named, query, data)
-        if route is commands.SUBMIT and CONNECTION in scope and b"content-encoding" not in headers:
-            scope[CONNECTION].prepare(PreparedSubmission(call, scope[CONNECTION]))
+        # Only a request with a body has had its Content-Type checked.
+        if data and CONNECTION in scope and b"content-encoding" not in headers:
+            if route is commands.SUBMIT:
+                scope[CONNECTION].prepare(PreparedSubmission(call, scope[CONNECTION]))
+            elif route is records.APPEND:
+                scope[CONNECTION].prepare(PreparedAppend(call, scope[CONNECTION]))
         return await route.handler(call)
 
     async def _other(self, path: str, scope: Scope, headers: dict[bytes, bytes]) -> HttpAnswer:
@@ -168,7 +178,14 @@ class NodePort(HttpPort):
         listen = node.configuration.node.http
         door = door_of(node.configuration, "http")
         super().__init__(
-            listen, self._app, body_bytes_max=BODY_BYTES_MAX, public=True, resolver=resolver, tls=node.tls, door=door
+            listen,
+            self._app,
+            body_bytes_max=BODY_BYTES_MAX,
+            connections_max=CONNECTIONS_MAX + (FOLLOWERS_MAX if node.records else 0),
+            public=True,
+            resolver=resolver,
+            tls=node.tls,
+            door=door,
         )
 
     async def close(self) -> None:

@@ -11,8 +11,11 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, cast
 
+from msgspec.structs import replace
+
 from ...api.local_connection import LocalConnection
-from ...api.method import TIMEOUT_S, Query, Request
+from ...api.method import TIMEOUT_MAX_S, TIMEOUT_S, Query, Request, Timed
+from ...api.records import is_stale
 from ...base.errors import (
     Busy,
     FencepostError,
@@ -25,6 +28,7 @@ from ...base.errors import (
 )
 from ...base.principal import Certificate, Principal
 from ...client.api import Client
+from ...client.log.sending import Sender
 from ...client.uncertainty import after_unknown
 from ...outbox.requests import Answer, AnswerStatus, RequestHandler, Wait
 from ...outbox.state.codec import Command, encode
@@ -32,6 +36,7 @@ from ...outbox.state.command_state import CommandState
 from ...raft.reports import Consistency
 from ...transport.wire.codec import ErrorBody, error_of
 from ..config.configured_node import ConfiguredNode
+from .followers import Followers
 from .pacing import Pacer
 from .watching import Watchers
 
@@ -41,6 +46,7 @@ READ_TIMEOUT_S = 5.0
 PEER_TIMEOUT_S = 0.8
 """How long a request for the status of all members waits for each other node."""
 _IDLE_CLIENTS_MAX = 32
+_SENDERS_MAX = 256
 _CROWD = 16
 _GATHER_S = 0.002
 """With ``_CROWD`` or more requests in progress, submissions are collected for this long and sent together."""
@@ -57,16 +63,18 @@ class Backend:
         self.batch_windows = asyncio.Semaphore(16)
         self.in_flight: dict[str, tuple[Session, Command]] = {}
         self.watchers = Watchers(node.changes)
+        self.followers = Followers(node)
         self.requests = 0
         self.responses: Counter[int] = Counter()
         self._crowded = False
         self.frames: dict[object, _Frame] = {}
         self._clients: dict[Principal, Client] = {}
         self._users: Counter[Principal] = Counter()
+        self._senders: dict[tuple[Principal, str], Sender] = {}
 
     @property
     def full(self) -> bool:
-        return self.requests > REQUESTS_MAX
+        return self.requests - len(self.followers) > REQUESTS_MAX
 
     def responding(self, status: int) -> list[tuple[bytes, bytes]]:
         """Count a response, and return the headers that every response has."""
@@ -107,6 +115,14 @@ class Backend:
                 del self._users[principal]
             if len(self._clients) - len(self._users) > _IDLE_CLIENTS_MAX:
                 await self._clients.pop(next(each for each in self._clients if each not in self._users)).close()
+
+    def sender(self, session: Session) -> Sender:
+        """Sends a caller's requests to the log. Its appends share proposals, from any number of HTTP connections."""
+        key = session.principal, session.host
+        sender = self._senders[key] = self._senders.pop(key, None) or Sender(session.ask_of_log, TIMEOUT_S)
+        if len(self._senders) > _SENDERS_MAX:
+            del self._senders[next(iter(self._senders))]  # It still finishes the appends that it has.
+        return sender
 
     async def close(self) -> None:
         while self._clients:
@@ -238,6 +254,16 @@ class Session:
             return request.parse_reply(await self._here(request))
         async with self.backend.client(self) as client:
             return await client.ask(request, timeout_s=TIMEOUT_S + 1)
+
+    async def ask_of_log[R](self, request: Timed[R], timeout_s: float) -> R:
+        """Make one try of a request, here or else on the leader."""
+        try:
+            return request.parse_reply(await self._here(replace(request, timeout_s=min(timeout_s, TIMEOUT_MAX_S))))
+        except NotLeader:
+            if is_stale(request) and not self.backend.node.raft.leader:
+                raise
+        async with self.backend.client(self) as client:
+            return await client.ask(request, timeout_s=timeout_s)
 
     async def _read[R](self, query: Query[R]) -> R:
         backend, stale = self.backend, (query.consistency or query.method.consistency) is Consistency.STALE

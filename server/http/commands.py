@@ -26,7 +26,7 @@ from ...outbox.requests import Answer, Wait
 from ...outbox.state import codec
 from ...outbox.state.command_state import CommandState
 from ...outbox.state.record import AT_REST, TERMINAL
-from ...transport.http.messages import CONNECTION, JSON, idempotency_key
+from ...transport.http.messages import JSON, idempotency_key
 from .routes import (
     LINES,
     ApiRequest,
@@ -167,8 +167,8 @@ async def submit_command(call: ApiRequest) -> Any:
     first = in_flight.setdefault(operation_id, (call.session, command))
     if first[1] is not command and query.wait is None and first == (call.session, command):
         raise Refusal(409, Busy.code, f"{operation_id!r} is in flight", "retry, or join it with ?wait=done", "retry")
-    if CONNECTION in call.scope and (task := asyncio.current_task()):
-        call.scope[CONNECTION].on_lost = task.cancel
+    if task := asyncio.current_task():
+        call.when_lost(task.cancel)
     try:
         answer = await call.session.submit(command, WAITS[query.wait], seconds(query.timeout))
     except FencepostError as error:
@@ -299,7 +299,7 @@ def _failed_line(number: int, error: FencepostError, **more: str) -> bytes:
 async def list_commands(call: ApiRequest) -> Any:
     """List commands."""
     query = call.query
-    times = {"since_ns": _query_time_ns(query.since), "until_ns": _query_time_ns(query.until) or None}
+    times = {"since_ns": query_time_ns(query.since), "until_ns": query_time_ns(query.until) or None}
     named: dict[str, Any] = {"state": None, "states": query.state, "after_index": query.cursor, **times}
     # The query has UNSET in place of None, because msgspec would accept "null" for None.
     named["scheduled"] = None if query.scheduled is UNSET else query.scheduled
@@ -309,7 +309,7 @@ async def list_commands(call: ApiRequest) -> Any:
     return CommandList(page.commands, cursor, read=page.read)
 
 
-def _query_time_ns(text: str | None) -> int:
+def query_time_ns(text: str | None) -> int:
     # The "+" of a time zone offset arrives as a space unless the caller escaped it.
     given = re.sub(r" (?=\d\d:\d\d$)", "+", text or "")
     try:
@@ -331,8 +331,8 @@ async def get_command(call: ApiRequest) -> Any:
 
 
 async def _get_when_done(call: ApiRequest) -> api.CommandDetail:
-    if CONNECTION in call.scope and (task := asyncio.current_task()):
-        call.scope[CONNECTION].on_lost = task.cancel
+    if task := asyncio.current_task():
+        call.when_lost(task.cancel)
     now = asyncio.get_running_loop().time
     deadline = now() + seconds(call.query.timeout)
     with call.backend.watchers.watch(call.path["id"]) as ended:

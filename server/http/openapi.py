@@ -12,7 +12,7 @@ from ...transport.http.messages import JSON, PROBLEM
 from ..assembly import VERSION
 from .routes import BYTES, LINES, Problem, Route
 
-_ERRORS = (400, 401, 403, 404, 409, 413, 415, 422, 503, 504)
+_ERRORS = (400, 401, 403, 404, 409, 410, 413, 415, 422, 503, 504, 507)
 _STRING = {"type": "string"}
 
 

@@ -5,6 +5,9 @@ import time
 from collections.abc import Callable
 
 _BURST_S = 0.005
+INLINE_BYTES = 1 << 10
+ON_LOOP_BYTES = 64 << 10
+"""More JSON is handled on a thread, since parsing a megabyte of numbers would delay Raft's heartbeats."""
 
 
 class Pacer:

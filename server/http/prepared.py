@@ -1,18 +1,22 @@
-"""The fast path for a connection that submits again with the same headers.
+"""The fast path for a connection that submits or appends again with the same headers.
 
 Passing a request through ASGI costs as much as committing and executing the command. Repeated headers have already been
 parsed, routed and authenticated, so only the idempotency key and the body are read. The access gate still authorizes
-every command.
+every command and append.
 """
 
 import asyncio
+from http import HTTPStatus
 
+from ...api.records import Appended
 from ...base.errors import FencepostError
 from ...outbox.requests import Answer, AnswerStatus
 from ...raft.node.calls import request_failure
 from ...transport.http.connection import HttpConnection
 from .commands import WAITS, command_of, key_of, submitted, trace_of
-from .routes import ApiRequest, error_answer, path_prefix, seconds
+from .log.appending import Appending
+from .log.problems import form_of
+from .routes import ApiRequest, Json, error_answer, path_prefix, seconds
 
 
 class PreparedSubmission:
@@ -71,4 +75,41 @@ class PreparedSubmission:
 
     def _respond(self, status: int, headers: list[tuple[bytes, bytes]], body: bytes) -> None:
         self._release()
+        self._connection.respond(status, headers + self._backend.responding(status), body)
+
+
+class PreparedAppend:
+    """Responds exactly as ``append_records`` would."""
+
+    def __init__(self, call: ApiRequest, connection: HttpConnection) -> None:
+        self._backend, self._connection = call.backend, connection
+        self._form, self._sender = form_of(call), call.backend.sender(call.session)
+        self._timeout_s = seconds(call.query.timeout)
+
+    def __call__(self, key: bytes | None, body: bytes) -> bool:
+        """Handle one append. Returns False, having done nothing, if the ASGI application must handle it instead."""
+        try:
+            self._appending = Appending.parse(self._form, key_of(key), body)
+        except FencepostError:
+            return False
+        if self._backend.full:
+            return False
+        self._backend.requests += 1
+        ended = self._appending.begin(self._sender, self._timeout_s)
+        ended.add_done_callback(self._ended)
+        self._connection.on_lost = ended.cancel
+        return True
+
+    def _ended(self, ended: asyncio.Future[Appended]) -> None:
+        self._backend.requests -= 1
+        if ended.cancelled():
+            self._connection.abort()
+            return
+        response = self._appending.response(ended)
+        if isinstance(response, Json):
+            status, headers, body = response.encoded()
+        else:
+            status, headers, body = response.status, response.raw_headers(), response.body
+            if status != HTTPStatus.CONFLICT:  # The next request is authenticated again, and throttled if that fails.
+                self._connection.prepared = None
         self._connection.respond(status, headers + self._backend.responding(status), body)

@@ -12,22 +12,21 @@ from typing import Annotated, Any, NamedTuple, get_origin
 from urllib.parse import parse_qs, quote
 
 import msgspec
-from msgspec import Meta, Struct
+from msgspec import UNSET, Meta, Struct, UnsetType
 from starlette.requests import ClientDisconnect
 from starlette.types import Receive, Scope
 
 from ...api.method import TIMEOUT_MAX_S, Request
 from ...base import values
 from ...base.errors import CommandInvalid, FencepostError, Outcome
+from ...base.replies import Int64
 from ...base.settings import parse_duration
-from ...transport.http.messages import JSON, HttpAnswer, problem, problem_of
+from ...transport.http.messages import CONNECTION, JSON, HttpAnswer, problem, problem_of
 from .backend import Backend, Session
+from .pacing import INLINE_BYTES, ON_LOOP_BYTES
 
 BODY_BYTES_MAX = 4 << 20
 """The size limit for a request body. A compressed body must meet the limit both before and after decompression."""
-_INLINE_BYTES = 1 << 10
-_ON_LOOP_BYTES = 64 << 10
-"""Larger bodies are parsed on a thread, since parsing a megabyte of numbers would delay Raft's heartbeats."""
 
 LINES = "application/x-ndjson"
 BYTES = "application/octet-stream"
@@ -37,7 +36,8 @@ _GZIP_MAGIC = b"\x1f\x8b"
 _PREFIX = re.compile(rb"(/[\w.~%@:+=-]+)*")
 _STATUS_OF_CODE = {
     "INTERNAL": 500, "UNAUTHENTICATED": 401, "TOO_LARGE": 413, "OPERATION_ID_REUSED": 422, "OPERATION_ID_EXPIRED": 422,
-    "TRANSFER_REFUSED": 409, "SCOPE_HELD": 409, "LEASE_LOST": 409,
+    "TRANSFER_REFUSED": 409, "SCOPE_HELD": 409, "LEASE_LOST": 409, "PROPOSAL_REJECTED": 409,
+    "RECORDS_TRUNCATED": 410, "LOG_FULL": 507,
 }  # fmt: skip
 _STATUS_OF_EXIT_CODE = {2: 400, 3: 503, 4: 503, 5: 504, 6: 409, 7: 404, 9: 403}
 _HEADERS_OF_STATUS = {401: (("WWW-Authenticate", 'Bearer realm="fencepost"'),), 503: (("Retry-After", "1"),)}
@@ -50,7 +50,10 @@ class Input(Struct, forbid_unknown_fields=True, frozen=True):
 
 
 class Problem(Struct):
-    """An error (RFC 9457). `fencepost explain CODE` describes its code."""
+    """An error (RFC 9457). `fencepost explain CODE` describes its code.
+
+    An error about a place in the log has the `first` or `last` offset that the log has, or that version of the stream.
+    """
 
     type: str
     title: str
@@ -59,6 +62,9 @@ class Problem(Struct):
     code: str
     outcome: Outcome = Outcome.UNKNOWN
     next: str = ""
+    first: Int64 | UnsetType = UNSET
+    last: Int64 | UnsetType = UNSET
+    stream: str | UnsetType = UNSET
 
 
 class Refusal(Exception):
@@ -127,12 +133,17 @@ class ApiRequest:
     query: Any
     data: bytes
 
-    async def parse[T](self, parser: Callable[[bytes], T], data: bytes, inline_bytes: int = _INLINE_BYTES) -> T:
+    async def parse[T](self, parser: Callable[[bytes], T], data: bytes, inline_bytes: int = INLINE_BYTES) -> T:
         if len(data) <= inline_bytes:
             return parser(data)
-        if len(data) <= _ON_LOOP_BYTES:
+        if len(data) <= ON_LOOP_BYTES:
             return await self.backend.parsing.run(lambda: parser(data))
         return await self.backend.parsing_large.run(lambda: parser(data), on_thread=True)
+
+    def when_lost(self, callback: Callable[[], object]) -> None:
+        """Call ``callback`` if the caller disconnects. Only the node's own port reports that."""
+        if CONNECTION in self.scope:
+            self.scope[CONNECTION].on_lost = callback
 
     async def parameters(self) -> dict[str, Any]:
         """The fields of the path, query and body, under their published names."""

@@ -36,8 +36,8 @@ outbox/dispatch/resource_session.py::pump: queue.withholds
 application/database/watch.py::hold: self._driver
 embedded/replay_guard.py::_reset: self._adapter.intercept
 machines/sqlite/writer.py::migrate: self._before
-server/http/commands.py::_get_when_done: call.scope[CONNECTION].on_lost
-server/http/commands.py::submit_command: call.scope[CONNECTION].on_lost
+server/http/routes.py::when_lost: self.scope[CONNECTION].on_lost
+server/http/prepared.py::__call__: self._connection.on_lost
 server/http/prepared.py::_answered: connection.on_lost
 storage/backup/files.py::verified_backup: volume.read
 storage/snapshots/volumes.py::attach: volume.read

@@ -1,0 +1,47 @@
+"""The places of the callers that follow the log. They have a limit of their own, because they never leave."""
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+
+from ...base.errors import TooManyFollowers
+from ...base.principal import Principal
+from ...raft.node.observers import LoopObserver
+from ..config.configured_node import ConfiguredNode
+from .pacing import Pacer
+
+FOLLOWERS_MAX = 256
+"""The port admits this many further connections, so followers take no place of another request or a health probe."""
+
+
+class Followers(LoopObserver):
+    """Used on the node's loop."""
+
+    def __init__(self, node: ConfiguredNode) -> None:
+        self._node = node
+        self._ends: set[Callable[[], None]] = set()
+        self.encoding = Pacer(0.25)
+        """Followers that catch up wait here for each other, and no other request waits for them."""
+        node.loop.observe(self)
+
+    def __len__(self) -> int:
+        return len(self._ends)
+
+    @contextmanager
+    def place(self, principal: Principal, end: Callable[[], None]) -> Iterator[None]:
+        """Hold a place, if one is free. ``end`` is called if the node stops or the credential is revoked."""
+        if len(self._ends) >= FOLLOWERS_MAX:
+            raise TooManyFollowers(
+                f"{FOLLOWERS_MAX} callers follow the log on this node's HTTP API, which is the limit",
+                next_step="follow on another node, or follow the whole log once in place of many streams",
+            )
+        self._ends.add(end)
+        unwatch = self._node.gate.watch(principal, end)
+        try:
+            yield
+        finally:
+            unwatch()
+            self._ends.remove(end)
+
+    def stopped(self) -> None:
+        for end in self._ends:
+            end()

@@ -1,0 +1,1 @@
+"""The routes of a cluster whose state machine is a ``Log``."""
