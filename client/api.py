@@ -25,6 +25,7 @@ from .engine import Engine
 from .link import ClientOptions
 from .loops import Engines
 from .proposed import Proposed
+from .requests import closed_error
 from .reroutes import Reroutes
 from .routes import Routes
 from .search import SWEEP_S
@@ -115,7 +116,11 @@ class Client(AdminClient):
 
     async def close(self) -> None:
         """Close all connections. Pending requests fail, with :class:`OutcomeUnknown` if they were already sent."""
-        await self._engines.close()
+        try:
+            if "_log_sender" in vars(self):
+                await self._log_sender.close_savers(closed_error())
+        finally:
+            await self._engines.close()
 
     @property
     def endpoints(self) -> list[str]:

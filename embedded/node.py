@@ -300,7 +300,11 @@ class Node[C, R]:
             running = self._running_node
         try:
             if running is not None:
-                await running.server.close(hand_over=hand_over)
+                try:
+                    if hand_over and self._log is not None:
+                        await self._log._sender.close_savers(None)
+                finally:
+                    await running.server.close(hand_over=hand_over)
         finally:
             if running is not None and self._outbox is not None:
                 self._outbox._release(running.submissions)

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, Protocol
 
-from ...base.errors import Busy, NotFound, NotLeader, Outcome, OutcomeUnknown, TransportError
+from ...base.errors import Busy, NotFound, NotLeader, Outcome, OutcomeUnknown, TooManyFollowers, TransportError
 from ...base.replies import Reply
 from ...outbox.status import Finding
 from ...raft.core.events import Role, RoleChange
@@ -27,7 +27,9 @@ from ..records import (
 from ..status import LogStatus
 
 CALLS_MAX = 8192
-"""The most calls that may wait at once. Each reader that follows the log and has caught up uses one call."""
+"""The most calls that may be under way at once, besides those of followers."""
+FOLLOWERS_MAX = 8192
+"""The most reads that may wait for new records at once. Each follower that has caught up has one."""
 APPENDING_BYTES_MAX = 32 << 20
 
 Answer = Callable[[Timed[Any]], Awaitable[Any]]
@@ -58,7 +60,7 @@ class RecordCalls(LoopObserver):
         """``answer`` is None if the node's state machine is not a ``Log``."""
         self._loop, self._answer, self._leader_address = loop, answer, leader_address
         self._calls: dict[asyncio.Task[None], tuple[Timed[Any], Reply[Any]]] = {}
-        self._appending_bytes = 0
+        self._appending_bytes = self._followers = 0
 
     @serves(AppendRecords)
     def append(self, request: AppendRecords, reply: Reply[Any]) -> None:
@@ -114,17 +116,22 @@ class RecordCalls(LoopObserver):
                 "this cluster has no records, because its state machine is not a Log",
                 next_step="check the endpoints, or start the nodes with Node(settings, Log(path))",
             )
-        if len(self._calls) >= CALLS_MAX or (size and self._appending_bytes >= APPENDING_BYTES_MAX):
+        if follows := isinstance(request, ReadRecords) and request.wait_s > 0:
+            if self._followers >= FOLLOWERS_MAX:
+                raise TooManyFollowers(f"this node has {FOLLOWERS_MAX} followers of its log, which is the limit")
+        elif len(self._calls) - self._followers >= CALLS_MAX or (size and self._appending_bytes >= APPENDING_BYTES_MAX):
             raise Busy("too many calls of the log wait for this node", next_step="retry")
 
         def ended(task: asyncio.Task[None]) -> None:
             del self._calls[task]
             self._appending_bytes -= size
+            self._followers -= follows
 
         task = self._loop.event_loop.create_task(_serve(self._answer, request, reply), name="fencepost-records")
         task.add_done_callback(ended)
         self._calls[task] = request, reply
         self._appending_bytes += size
+        self._followers += follows
 
     def role_changed(self, change: RoleChange) -> None:
         if change.role is not Role.LEADER:

@@ -1,5 +1,6 @@
 """``LogClient``: appending, reading, following, cursors and truncation."""
 
+import asyncio
 from collections.abc import AsyncGenerator, Mapping, Sequence
 from datetime import datetime
 from typing import Any
@@ -20,13 +21,14 @@ from ...api.records import (
     SaveCursor,
     TruncateRecords,
 )
-from ...base.errors import CommandInvalid, ConfigurationError, LogRewound, NotFound, OffsetConflict, OperationIdReused
+from ...base.errors import CommandInvalid, ConfigurationError, NotFound, OffsetConflict, OperationIdReused
 from ...base.names import check_name
 from ...base.times import Duration, moment_ns, seconds
 from ...outbox.state.codec import OPERATION_ID_BYTES_MAX
 from ...raft.reports import Consistency
 from ..command import id_text
-from .reading import Range, Record, Tail, ask_for_page, cursor_restored, decoded
+from .reading import Range, Record, Tail, ask_for_page, decoded
+from .saving import SAVE_PAUSE_S, SavingTail, save_cursor
 from .sending import Sender, unmet
 
 _STORED = AppendStatus.APPENDED, AppendStatus.REPLAYED
@@ -145,6 +147,7 @@ class LogClient[T]:
         *,
         stream: str | None = None,
         cursor: str | None = None,
+        save: bool = False,
         previous_ns: int = 0,
         timeout_s: Duration | None = None,
     ) -> AsyncGenerator[Record[T]]:
@@ -154,11 +157,33 @@ class LogClient[T]:
         begins with the first record that is left. With ``stream``, it yields only that stream's records, and ``start``
         is a version. ``timeout_s`` limits only the wait for the cluster's first answer.
 
+        With ``save``, the cursor is saved in the background, up to ten times a second and once more when the loop ends.
+        A record counts as finished only when the next one is asked for, so one whose body raises or breaks comes again.
+        The error of a save that fails for good is raised here.
+
         Raises :class:`RecordsTruncated` if the next record is gone. Raises :class:`LogRewound` if a restore has lost a
         record that it has passed, or has taken the cursor back. If you store your position yourself, pass the
         ``time_ns`` of the record before ``start`` as ``previous_ns``, to notice a restore that happened while you were
-        not following.
+        not following. Raises :class:`TooManyFollowers` if the leader has no room for a new follower.
         """
+        if save:
+            saving, now = (
+                self._saving_tail(start, cursor, previous_ns, timeout_s, stream),
+                asyncio.get_running_loop().time,
+            )
+            try:
+                while page := await self._next_of(saving):
+                    turn_at = now() + SAVE_PAUSE_S
+                    for record in decoded(page, self._codec):
+                        yield record
+                        if not saving.finish(record):
+                            break
+                        if now() >= turn_at:  # A body that never awaits would hold up the saves for a whole page.
+                            await asyncio.sleep(0)
+                            turn_at = now() + SAVE_PAUSE_S
+            finally:
+                await saving.close()
+            return
         pages = self._tail(start, cursor, previous_ns, timeout_s, stream)
         while page := await self._next_of(pages):
             for record in decoded(page, self._codec):
@@ -174,16 +199,12 @@ class LogClient[T]:
         :class:`ProposalRejected` beyond 10,000 cursors.
         """
         request = SaveCursor(_name("cursor", name), 0, rewind=bool(rewind))
+        request.stream = self._sender.followed.get(name, "")
         if isinstance(handled, Record):
             request.offset, request.time_ns = _number("the offset", handled.offset), handled.time_ns
         else:
             request.offset, request.incarnation = _number("the offset", handled), self._read_in.get(name, 0)
-        saved = await self._sender.ask(request, self._limit_s(timeout_s))
-        if saved.is_restored:
-            raise cursor_restored(name, saved.last)
-        if saved.offset is None:
-            raise LogRewound._at(request.offset, saved.last)
-        return saved.offset
+        return await save_cursor(self._sender, request, self._limit_s(timeout_s))
 
     async def confirm_cursor(self, name: str, *, timeout_s: Duration | None = None) -> int:
         """After a restore, let the consumer ``name`` go on from where the backup has it. Returns that offset.
@@ -277,7 +298,15 @@ class LogClient[T]:
             raise CommandInvalid("previous_ns was given without a start")
         request = ReadRecords(_start(start), "" if cursor is None else _name("cursor", cursor))
         request.stream = "" if stream is None else _name("stream", stream)
+        self._sender.followed[request.cursor] = request.stream
         return Tail(self._sender, request, self._limit_s(timeout_s), _number("previous_ns", previous_ns), self._read_in)
+
+    def _saving_tail(
+        self, start: int | None, cursor: str | None, previous_ns: int, timeout_s: Duration | None, stream: str | None
+    ) -> SavingTail:
+        if cursor is None:
+            raise CommandInvalid("save was given without a cursor", next_step='follow(cursor="NAME", save=True)')
+        return SavingTail(self._tail(start, cursor, previous_ns, timeout_s, stream))
 
     async def _next_of(self, tail: Tail) -> list[Any]:
         return await tail.next_page()

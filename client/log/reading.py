@@ -1,5 +1,6 @@
 """Reads a log page by page, and checks that each page continues the one before."""
 
+import asyncio
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 
@@ -7,13 +8,17 @@ from msgspec import Struct
 
 from ...api.proposals.codec import Codec
 from ...api.records import PAGE_RECORDS, ReadRecords, RecordPage, StoredRecord, is_stale
-from ...base.errors import Busy, ConfigurationError, LogRewound, RecordsTruncated
+from ...base.errors import Busy, ConfigurationError, LogRewound, RecordsTruncated, TooManyFollowers
 from ...base.values import suggested
 from ...raft.core.level import LevelTooLow
 from .sending import PASSING, Sender
 
 WAIT_S = 5.0
 """How long a request of ``follow`` waits on the node for a new record."""
+FIRST_WAIT_S = 0.001
+"""The wait of a follower's first request. It is not 0, so that a node without room refuses the follower at once."""
+POLL_S = 1.0
+"""How often a follower that has lost its place on the node asks for new records, and for a place."""
 _EPOCH = datetime.fromtimestamp(0, UTC)
 
 
@@ -96,25 +101,41 @@ class Range:
 
 
 class Tail(Range):
-    """The records from a start on, without an end. Once it has had an answer, it waits through any outage."""
+    """The records from a start on, without an end. Once it has had an answer, it waits through any outage.
+
+    A node refuses a request that may wait if it has too many. That ends a new follower. One that has waited before
+    holds no place between two requests, so others can take it, as at a failover. It then polls until one is free.
+    """
 
     def __init__(
         self, sender: Sender, request: ReadRecords, timeout_s: float, previous_ns: int, read_in: dict[str, int]
     ) -> None:
         """``read_in`` is told, under the cursor's name, the incarnation from which the latest records have come."""
         super().__init__(sender, request, timeout_s, limit=0, previous_ns=previous_ns)
-        self._read_in = read_in
+        self._read_in, request.wait_s = read_in, FIRST_WAIT_S
+        self._last: int | None = None
+        """Where the log or the stream ended at the latest answer."""
+        self._has_waited = False
 
     async def next_page(self) -> list[StoredRecord]:
         request = self._request
         while True:
             try:
                 page = await ask_for_page(self._sender, request, self._timeout_s + request.wait_s)
+            except TooManyFollowers:
+                if not self._has_waited:
+                    raise
+                await asyncio.sleep(POLL_S)
+                request.wait_s = 0
+                continue
             except PASSING:
-                if not request.wait_s:
+                if self._last is None:
                     raise
                 continue
-            request.wait_s = WAIT_S
+            self._has_waited = self._has_waited or (self._last is not None and page.start > self._last)
+            self._last = page.last
+            if request.wait_s or page.start + len(page.records) > page.last:  # One that polls catches up first.
+                request.wait_s = WAIT_S
             if records := self._continue_with(page):
                 self._read_in[request.cursor] = page.incarnation
                 return records

@@ -52,6 +52,18 @@ class Sender:
         self._ids = 0, "", count()
         self.read_in: dict[str, int] = {}
         """By cursor, the incarnation of the records that were followed last. A bare offset is taken to be from it."""
+        self.followed: dict[str, str] = {}
+        """By cursor, the stream that was followed last, or "" for the whole log."""
+        self.savers: dict[object, Callable[[FencepostError | None], Awaitable[None]]] = {}
+        """How to close each follower that saves its cursor."""
+
+    async def close_savers(self, reason: FencepostError | None) -> None:
+        """Let this loop's followers make their last saves. They then raise ``reason``, or end without one.
+
+        A ``break`` closes its generator only in a later task, which would find the client or the node closed.
+        """
+        if self.savers:
+            await asyncio.gather(*[close(reason) for close in self.savers.copy().values()])
 
     async def ask[R](self, request: Timed[R], timeout_s: float) -> R:
         now = asyncio.get_running_loop().time

@@ -1,12 +1,15 @@
 """``SyncLog``: the methods of a log for :class:`SyncClient`."""
 
+import asyncio
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
+from contextlib import suppress
 from datetime import datetime
 from functools import partial
 from typing import Any
 from uuid import UUID
 
 from ...api.records import LogInfo
+from ...base.errors import TransportError
 from ...base.times import Duration
 from .client import LogClient
 from .reading import Record, decoded
@@ -56,10 +59,25 @@ class SyncLog[T]:
         *,
         stream: str | None = None,
         cursor: str | None = None,
+        save: bool = False,
         previous_ns: int = 0,
         timeout_s: Duration | None = None,
     ) -> Iterator[Record[T]]:
         """As :meth:`LogClient.follow`."""
+        if save:
+            saving = self._log._saving_tail(start, cursor, previous_ns, timeout_s, stream)
+            try:
+                while page := self._wait_for(saving.next_page()):
+                    for record in decoded(page, self._log._codec):
+                        yield record
+                        if not saving.finish(record):
+                            break
+            finally:
+                # The garbage collector may close this generator on the client's own thread, which must not wait.
+                if asyncio._get_running_loop() is not saving.loop:
+                    with suppress(TransportError):  # Closing the client has made the last save.
+                        self._wait_for(saving.close())
+            return
         pages = self._log._tail(start, cursor, previous_ns, timeout_s, stream)
         while True:
             yield from decoded(self._wait_for(pages.next_page()), self._log._codec)

@@ -5,7 +5,8 @@ The nodes of a test cluster run on it unchanged, with their real transport, clie
 
 import asyncio
 import errno
-from collections.abc import Callable, Coroutine
+import sys
+from collections.abc import AsyncGenerator, Callable, Coroutine
 from contextvars import Context
 from functools import partial
 from itertools import count
@@ -42,6 +43,9 @@ def simulate[T](main: Coroutine[Any, Any, T], *, seed: int = 0, timeout_s: Durat
     """
     loop = Simulator(seed)  # type: ignore[abstract]  # asyncio raises for what is left out, such as subprocesses.
     task, limit_ns = loop.create_task(main), duration_ns(timeout_s)
+    # As in asyncio, an abandoned generator is closed in a task, so that it may await while it cleans up.
+    hooks = sys.get_asyncgen_hooks()
+    sys.set_asyncgen_hooks(None, loop.close_generator)
     try:
         if not loop.agenda.run_to(limit_ns, task.done):
             raise TimeoutError(f"still running after {limit_ns / SECOND:g} s of virtual time")
@@ -50,6 +54,7 @@ def simulate[T](main: Coroutine[Any, Any, T], *, seed: int = 0, timeout_s: Durat
         error.add_note(f"in the simulation with seed {seed}")
         raise
     finally:
+        sys.set_asyncgen_hooks(*hooks)
         loop.cancel_all()
 
 
@@ -92,6 +97,10 @@ class Simulator(SimLoop):
             log_writer=lambda store: _LogWriter(store, thread(), sync_ns, on_sync=lambda _: None),
             threads=False,
         )
+
+    def close_generator(self, generator: AsyncGenerator[Any]) -> None:
+        if not self.dead:
+            self.create_task(generator.aclose())
 
     def cancel_all(self) -> None:
         """Cancel the tasks that are left, give them time to clean up, and stop."""

@@ -15,6 +15,7 @@ from fencepost import (
     NotFound,
     ProposalRejected,
     RecordsTruncated,
+    TooManyFollowers,
     TransportError,
 )
 from fencepost.api.handlers import records as handlers
@@ -157,10 +158,50 @@ async def test_a_node_bounds_the_calls_that_wait_and_a_client_retries_them(monke
     monkeypatch.setattr(handlers, "CALLS_MAX", 2)
     async with logs(1) as cluster, cluster.client() as client:
         await client.log().info()
-        waiting = asyncio.gather(*(client.ask(ReadRecords(1, wait_s=3)) for _ in range(2)))
+        ended = await outcomes(*(client.ask(ReadRecords(1)) for _ in range(3)), *map(client.log().append, [b"a"]))
+        assert (ended.count(Busy), ended[-1]) == (1, 1)
+        assert len(await asyncio.gather(*(client.log().read() for _ in range(9)))) == 9
+
+
+@simulated
+async def test_a_follower_beyond_the_limit_is_refused_at_once_and_other_calls_go_on(monkeypatch):
+    monkeypatch.setattr(handlers, "CALLS_MAX", 2)
+    monkeypatch.setattr(handlers, "FOLLOWERS_MAX", 2)
+    async with used_from("client", 1) as (_, log):
+        await log.append(b"a")
+        followers = [asyncio.ensure_future(anext(log.follow(2))) for _ in range(3)]
         await pass_time(1)
-        assert await outcomes(client.ask(ReadRecords(1)), client.log().append(b"a")) == [Busy, 1]
-        await waiting
+        [refused] = [each for each in followers if each.done()]
+        assert "2 followers" in refused.exception().message
+        async with asyncio.timeout(1):
+            assert await outcomes(anext(log.follow(1)), log.append(b"b")) == [TooManyFollowers, 2]
+        assert [(await each).data for each in followers if each is not refused] == [b"b"] * 2
+        assert (await anext(log.follow(1))).data == b"a"
+
+
+@simulated
+async def test_a_follower_whose_place_is_taken_after_a_failover_goes_on_and_gets_it_back(monkeypatch):
+    monkeypatch.setattr(handlers, "FOLLOWERS_MAX", 1)
+    async with used_from("client") as (cluster, log):
+        now, coming = asyncio.get_running_loop().time, asyncio.ensure_future(anext(records := log.follow()))
+        await pass_time(1)
+        await log.append(b"a")
+        await coming
+        await cluster.stop(await cluster.leader())
+        other = asyncio.ensure_future(anext(log.follow(stream="quiet")))
+        await pass_time(3)
+        coming = asyncio.ensure_future(take(records, 5000))
+        await pass_time(3)
+        await log.append(*[b"b"] * 5000)
+        async with asyncio.timeout(2):
+            await coming
+        other.cancel()
+        coming = asyncio.ensure_future(anext(records))
+        await pass_time(7)
+        assert await outcomes(anext(log.follow())) == [TooManyFollowers]
+        await log.append(b"c")
+        appended = now()
+        assert ((await coming).data, now() - appended < 0.1) == (b"c", True)
 
 
 @pytest.mark.parametrize(("new_records", "truncates"), [(0, False), (5, False), (2, True)])
