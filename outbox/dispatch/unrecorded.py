@@ -70,9 +70,8 @@ class UnrecordedAttempts:
         marked: Counter[str] = Counter()
         for part in in_slices(chain(*map(dict.values, machine.pending.values()))):
             self._released([each for each in part if each.deadline_ns and not start.inherited(each)])
-            for resource, group in groupby(filter(start.inherited, part) if start.term else (), _resource):
-                self._mark(inherited := list(group))
-                marked[resource] += len(inherited)
+            self._mark_inherited(inherited := [*filter(start.inherited, part)] if start.term else [])
+            marked.update(map(_resource, inherited))
             self._finish_cancellations(part)
             yield len(part)
         for resource, commands in marked.items():
@@ -98,7 +97,17 @@ class UnrecordedAttempts:
 
     def mark_if_inherited(self, command: CommandRecord) -> None:
         if self._start.inherited(command):
-            self._mark([command])
+            self._mark_inherited([command])
+
+    def _mark_inherited(self, commands: list[CommandRecord]) -> None:
+        """A delivery's command that is not from the backup goes in doubt if its resource would see a new one."""
+
+        def kind_of(each: CommandRecord) -> tuple[str, bool]:
+            managed = self._context.resources.get(each.resource) if each.term >= self._start.term else None
+            return each.resource, bool(managed and self._overlooks_repeat(managed, self._now_ns() - each.not_before_ns))
+
+        for (_, in_doubt), group in groupby(commands, kind_of):
+            self._mark(list(group), in_doubt=in_doubt)
 
     def mark_late(self, commands: list[CommandRecord]) -> None:
         """Mark those of these commands that have been due, although this incarnation has submitted them."""
@@ -135,7 +144,7 @@ class UnrecordedAttempts:
         Those that ``repeated_entries`` have enqueued are marked only if their resource would not recognise a repeat.
         """
         if self._start.term:
-            self.mark_late([*filter(is_of_earlier_record, commands)])
+            self._mark_inherited([*filter(is_of_earlier_record, commands)])
         for each in commands if self.repeated_entries else ():
             if (since_ns := self.repeated_entries.get(enqueuing_entry(each.receipt) or 0)) is None:
                 continue

@@ -1,7 +1,5 @@
 """Deliveries: each record becomes one command, through failovers, outages, rebuilds and restores."""
 
-from collections import Counter
-from dataclasses import dataclass
 from datetime import timedelta
 
 import pytest
@@ -12,63 +10,19 @@ from fencepost import (
     Outbox,
     Permanent,
     ProposalRejected,
-    Record,
     Retry,
     Retryable,
     WrongState,
 )
 from fencepost.api.cluster import UpgradeCluster
+from fencepost.api.handlers import levels
 from fencepost.embedded.log import delivering
 from fencepost.outbox.status import Severity
-from fencepost.raft.core import level as levels
 
 from ...machines.disk.support import pass_time, simulated
-from .support import logs
+from .targets import Moved, Target, delivering_to, fill, findings_in, status_of
 
 pytestmark = pytest.mark.slow
-
-
-@dataclass
-class Moved:
-    cents: int
-
-
-class Target:
-    """A provider that recognises a repeated id."""
-
-    def __init__(self, outbox=None, name="target", kind=Moved, delivery=None, guarantee="keyed", **resource):
-        self.outbox, self.taken, self.calls, self.failure = outbox or Outbox(), {}, Counter(), lambda record: None
-        self.outbox.handlers(name, guarantee=guarantee, allow_duplicates=guarantee == "naked", **resource)
-
-        @self.outbox.effect(name, resource=name, payload=Record[kind])
-        async def take(context, record):
-            if error := self.failure(record):
-                raise error
-            self.calls[context.operation_id] += 1
-            self.taken.setdefault(context.operation_id, record)
-
-        self.effect = self.outbox.deliver(take, **delivery or {})
-
-    @property
-    def offsets(self):
-        return sorted(each.offset for each in self.taken.values())
-
-
-def delivering_to(target, nodes=3, record_type=Moved, **log):
-    return logs(nodes, log={"record_type": record_type, **log}, outbox=target.outbox)
-
-
-async def fill(log, count, streams=3):
-    return await log.append(*map(Moved, range(count)), stream=[f"s{n % streams}" for n in range(count)])
-
-
-async def status_of(cluster):
-    async with cluster.client() as client:
-        return await client.status()
-
-
-async def findings_in(cluster):
-    return {(each.subject, each.name, each.cause): each for each in (await status_of(cluster)).findings}
 
 
 @simulated

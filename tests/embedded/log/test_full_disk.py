@@ -11,6 +11,7 @@ from fencepost.embedded.log import machine
 
 from ...machines.disk.support import pass_time, simulated
 from .support import both, outcomes, used_from
+from .targets import Target, delivering_to, findings_in
 
 pytestmark = pytest.mark.slow
 
@@ -76,3 +77,19 @@ async def test_the_file_shrinks_only_once_a_truncation_has_ended():
         assert pages_of(cluster.folder / "n1.state") > 19 * MIB
         await pass_time(3)
         assert pages_of(cluster.folder / "n1.state") < 2 * MIB
+
+
+@simulated
+async def test_a_disk_that_fills_behind_a_delivery_refuses_appends_and_the_finding_names_the_delivery(disks):
+    disks["n1"] = 32 * MIB
+    target = Target(kind=bytes)
+    async with delivering_to(target, 1, bytes, max_bytes=MIB) as cluster, cluster.client() as client:
+        await client.pause("target")
+        while await outcomes(client.log().append(bytes(200_000))) != [LogFull]:
+            await pass_time(0.1)
+        last = (await client.log().info()).last
+        assert "until delivery 'target' has passed" in (await findings_in(cluster))["log", "test", "full"].message
+        await client.resume("target")
+        await pass_time(10)
+        assert (target.offsets, await findings_in(cluster)) == ([*range(1, last + 1)], {})
+        assert await client.log().append(b"x") == last + 1
