@@ -333,6 +333,7 @@ LIMITS = {
         ("transport.http.connection:REQUEST_TIMEOUT_S", "Sending a request or reading a response", "Disconnected"),
         ("transport.http.port:UNTRUSTED_RATE_MAX", "Probes and refused requests per second", "Delayed"),
         ("server.http.backend:REQUESTS_MAX", "API requests in progress", "503"),
+        ("server.http.followers:FOLLOWERS_MAX", "Followers of a log, besides those requests and connections", "503"),
         ("server.http.routes:BODY_BYTES_MAX", "Request body", "413"),
         ("server.http.commands:BATCH_LINES_MAX", "Lines of a batch", "413"),
         ("server.http.backend:READ_TIMEOUT_S", "A read", "503"),
