@@ -8,7 +8,7 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from ..base.settings import format_duration, format_size
+from ..base.settings import format_duration, format_size, settings_of
 from ..base.times import duration_ns
 from ..base.units import SECOND
 from ..outbox.dispatch.policy import RetryPolicy
@@ -17,6 +17,7 @@ from ..outbox.state.backlog_limits import Limits
 from ..outbox.state.on_end import OnEndInLane
 from ..resources.common.registration import parse_rate
 from ..resources.python.adapter import HORIZON_NS
+from ..server.config.deliveries import DeliverySettings
 from .definitions import Attached
 from .effects import Effect
 from .outbox import Outbox
@@ -45,7 +46,13 @@ def tables_of(outbox: Outbox, service: Mapping[str, object]) -> tuple[Table, lis
             resources[name]["effects"] = {key: _effect(each) for key, each in effects.items()}
             for effect in (each for each in effects.values() if each._to_machine):
                 left_out.append(f"declare {name}.{effect.name} with its on_end in the program that has the machine")
-    return _given(sources=outbox._sources or None, resources=resources or None), left_out
+    deliveries = {name: _delivery(each) for name, each in outbox._deliveries.items()}
+    return _given(sources=outbox._sources or None, resources=resources or None, deliveries=deliveries or None), left_out
+
+
+def _delivery(settings: DeliverySettings) -> Table:
+    keys = settings_of(DeliverySettings).items()
+    return {key: value for key, (field, each) in keys if (value := getattr(settings, field)) != each.default}
 
 
 def _resource(attached: Attached, concurrency: int) -> Table:

@@ -194,6 +194,19 @@ cursor = FencepostGroup(
     },
 )
 
+delivery = FencepostGroup(
+    "delivery",
+    help="See and repair the deliveries, which turn the records of a Log into commands.",
+    examples=("fencepost delivery list", "fencepost delivery confirm balances"),
+    lazy={
+        "list": ("records.deliveries:list_deliveries", "List the deliveries and their lag."),
+        "rebuild": ("records.deliveries:rebuild", "Deliver records again, to rebuild a projection."),
+        "skip": ("records.deliveries:skip", "Pass a record that cannot become a command."),
+        "confirm": ("records.deliveries:confirm_delivery", "Let a delivery go on after a restore."),
+        "delete": ("records.deliveries:delete", "Forget a delivery that is no longer declared."),
+    },
+)
+
 log = FencepostGroup(
     "log",
     help="Inspect the Raft log. For a Log, see `record`.",
@@ -259,7 +272,7 @@ debug = FencepostGroup(
             "command": command,
             "resource": resource,
         },
-        "Use a replicated log": {"record": record, "cursor": cursor},
+        "Use a replicated log": {"record": record, "cursor": cursor, "delivery": delivery},
         "See how a cluster is doing": {
             "status": ("health.status:status", "Show the nodes, the leader and the health of resources."),
             "check": check,

@@ -39,6 +39,7 @@ def _effects(status: Status, ctx: click.Context) -> Iterable[str]:
 
 resource_names = _from_status(lambda status, _: status.resources)
 effect_names = _from_status(_effects)
+delivery_names = _from_status(lambda status, _: status.log.deliveries if status.log else ())
 member_names = _from_status(lambda status, _: (*status.voters, *status.outgoing, *status.learners))
 voter_names = _from_status(lambda status, _: status.voters)
 learner_names = _from_status(lambda status, _: status.learners)

@@ -73,6 +73,7 @@ SPECIFIED = {
     "lead", "lock", "scope list", "scope show", "scope watch", "scope resign", "scope script",
     "record append", "record read", "record follow", "record info", "record truncate",
     "cursor list", "cursor set", "cursor confirm", "cursor delete",
+    "delivery list", "delivery rebuild", "delivery skip", "delivery confirm", "delivery delete",
 }  # fmt: skip
 
 
@@ -192,8 +193,8 @@ SIMULATING = {"jepsen", "jepsen run", "jepsen replay", "debug storage-workload"}
     [
         each._replace(marks=[pytest.mark.endure]) if each.id in SIMULATING else each
         for each in COMMANDS
-        # test_leading.py, test_machine.py and test_records.py execute these on real nodes.
-        if each.id.split()[0] not in ("lead", "lock", "scope", "machine", "record", "cursor")
+        # test_leading.py, test_machine.py, test_records.py and test_deliveries.py execute these on real nodes.
+        if each.id.split()[0] not in ("lead", "lock", "scope", "machine", "record", "cursor", "delivery")
     ],
 )
 def test_help_opens_with_two_examples_that_work(

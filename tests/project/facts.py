@@ -3,8 +3,8 @@
 CONFIGURATION = """\
 Each node has a TOML file. `fencepost cluster init` writes it and `fencepost node check-config` validates it.
 Durations and sizes include their unit (`"150ms"`, `"64MiB"`), paths are relative to the file, and unknown keys are
-errors. A duration above 100 years counts as 100 years. Outside `[peers]` and `[resources]`, `--set section.key=value`
-overrides the environment (`FENCEPOST_SECTION_KEY`), which overrides the file.
+errors. A duration above 100 years counts as 100 years. Outside `[peers]` and the tables with a `NAME`,
+`--set section.key=value` overrides the environment (`FENCEPOST_SECTION_KEY`), which overrides the file.
 """
 
 PEERS = """\
@@ -92,6 +92,8 @@ KINDS: dict[str, tuple[str, str]] = {
     "Truncation": ("`record truncate`", "first, deleted, `unread`: how many records each cursor loses, dry_run"),
     "CursorList": ("`cursor list`", "`items`: name, offset, lag, truncated, restored"),
     "CursorChange": ("`cursor set`, `confirm`, `delete`", "name, offset, previous"),
+    "DeliveryList": ("`delivery list`", "`items`: name, resource, effect, offset, lag, unfinished, restored"),
+    "DeliveryChange": ("`delivery rebuild`, `skip`, `confirm`, `delete`", "name, offset, cancelled"),
     "MachineUpgrade": ("`machine upgrade`", "previous_version, version, reached, dry_run"),
     "MachineKeep": ("`machine keep`", "node, replaced, dry_run"),
     "MachineImport": (

@@ -23,7 +23,7 @@ from ...app import PATH, Session, UsageProblem, subcommand
         "fencepost definitions shop.effects:outbox --service https://workers.internal --set shop.on_dead=block",
     ),
     help="Print the TOML that nodes need to execute an Outbox through workers: its sources, resources, effects, "
-    "retries and follow-ups. With --out, write the file that node.definitions names. "
+    "retries, follow-ups and deliveries. With --out, write the file that node.definitions names. "
     "What it cannot express is reported. It reads no secret and connects to nothing.",
 )
 @click.argument("target", metavar="MODULE:OUTBOX")

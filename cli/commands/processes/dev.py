@@ -17,10 +17,10 @@ from ....base.errors import ConfigurationError, FencepostError
 from ....base.forks import handle_signal
 from ....base.settings import parse_address
 from ....raft.core.level import SUPPORTED_LEVEL
-from ....server.config.cluster_files import CLIENT_PORT_OFFSET, HTTP_PORT_OFFSET, client_address, node_tables
+from ....server.config.cluster_files import CLIENT_PORT_OFFSET, HTTP_PORT_OFFSET, LOG_TABLE, client_address, node_tables
 from ....server.config.definitions import check_definitions
 from ....server.config.file import load
-from ....server.config.settings import SECTIONS, NodeConfiguration
+from ....server.config.settings import RECORDS_FILE, SECTIONS, NodeConfiguration
 from ....sources.ownership import check_owner
 from ....storage.directory.formatting import Identity
 from ....storage.directory.identity import ensure_identity
@@ -28,7 +28,7 @@ from ....transport.address import is_loopback
 from ...app import PATH, Session, UsageProblem, run_async, subcommand
 from .dev_module import CHILD_VARIABLE, run_child, supervise
 from .dev_sources import new_identity, prepare_sources
-from .node import serve
+from .node import runner_of, serve
 
 DEFAULT_FILE = Path("resources.toml")
 WATCH_S = 0.1
@@ -52,7 +52,8 @@ _SAMPLE_PAYLOAD = '{"account": "alice", "cents": 250}'
     "MODULE:OUTBOX, it runs that Outbox, and restarts with its commands when the code changes. Given FILE, it takes "
     "[resources.…] and [sources.…] from it, and reloads when it changes. The default is resources.toml or, if there is "
     "none, a sample ledger. Without --data-dir, commands are forgotten when it stops, including unfinished ones; your "
-    "databases are kept. It logs only warnings and errors, unless you pass --verbose.",
+    "databases are kept. With deliveries, it also runs a log. It logs only warnings and errors, unless you pass "
+    "--verbose.",
 )
 @click.argument("path", metavar="[MODULE:OUTBOX|FILE]", type=PATH, required=False)
 @click.option("--data-dir", metavar="DIR", type=PATH, help="Keep the commands here. Node.single can use it too.")
@@ -63,7 +64,8 @@ _SAMPLE_PAYLOAD = '{"account": "alice", "cents": 250}'
     metavar="HOST:PORT",
     help=f"A loopback address. Clients use the port {CLIENT_PORT_OFFSET} above, and the page {HTTP_PORT_OFFSET} above.",
 )
-def dev(session: Session, path: Path | None, data_dir: Path | None, address: str) -> int:
+@click.option("--log", is_flag=True, help="Run a log of records, even without deliveries.")
+def dev(session: Session, path: Path | None, data_dir: Path | None, address: str, log: bool) -> int:
     # Ignore environment variables meant for a real node. They could point the development node at real data or
     # resources.
     prefixes = tuple(f"FENCEPOST_{section.upper()}_" for section in SECTIONS)
@@ -80,7 +82,7 @@ def dev(session: Session, path: Path | None, data_dir: Path | None, address: str
     target = str(path) if path and re.fullmatch(r"\w[\w.]*:[\w.]+", str(path)) and not path.exists() else ""
     if target and CHILD_VARIABLE in os.environ:
         return run_child(
-            session, target, address, kept, partial(announce, target, "restarts when the code changes", [])
+            session, target, address, kept, log, partial(announce, target, "restarts when the code changes")
         )
     with tempfile.TemporaryDirectory(prefix="fencepost-dev-", ignore_cleanup_errors=True) as folder:
         directory = (data_dir or Path(folder, "n1")).absolute()
@@ -93,6 +95,8 @@ def dev(session: Session, path: Path | None, data_dir: Path | None, address: str
         with ensure_identity(directory, new_identity(kept=kept)) as identity:
             node_file = _write_node_file(Path(folder), address, definitions, identity, directory)
         node = DevNode(session, node_file, definitions, identity if data_dir else None, announce)
+        if log or node.load().deliveries or (directory / RECORDS_FILE).exists():
+            node_file.write_text(node_file.read_text(encoding="utf-8") + LOG_TABLE, encoding="utf-8")
         configuration = node.load()
         problems, warnings = check_definitions(configuration, strict=True)
         if problems:
@@ -146,14 +150,12 @@ class DevNode:
         return ConfigurationError(f"{self._definitions} cannot be used", tried=problems)
 
     async def run(self, configuration: NodeConfiguration, payload: str) -> int:
-        from ....server.process.dedicated import run_node
-
         await self._prepare_sources(configuration)
         if self._identity is not None and not self._identity.needs_permission:
             # The directory is kept, and may have been overtaken.
             for source in configuration.sources.values():
                 await check_owner(source, self._identity, configuration.node.data_dir)
-        return await run_node(configuration, companion=lambda: self._watch_definitions(configuration, payload))
+        return await runner_of(configuration)(companion=lambda: self._watch_definitions(configuration, payload))
 
     async def _prepare_sources(self, configuration: NodeConfiguration) -> None:
         if self._identity is None or not self._identity.needs_permission:
@@ -171,7 +173,7 @@ class DevNode:
             # Reload only once two polls in a row see the same files, because an editor may be halfway through saving.
             if current == previous and current != self._loaded:
                 self._loaded = current
-                await self._reload(configuration.node.client)
+                await self._reload(configuration)
             previous = current
 
     def _read(self) -> bytes | None:
@@ -179,12 +181,15 @@ class DevNode:
             return self._definitions.read_bytes()
         return None
 
-    async def _reload(self, endpoint: str) -> None:
+    async def _reload(self, running: NodeConfiguration) -> None:
         from ....client.api import Client
 
-        render = self._session.render
+        render, endpoint = self._session.render, running.node.client
         try:
-            await self._prepare_sources(self.load())
+            wanted = self.load()
+            if wanted.deliveries and running.log is None:
+                raise ConfigurationError("deliveries need a log, so stop this node and start it again")
+            await self._prepare_sources(wanted)
             async with Client([endpoint]) as client:
                 await client.reload(endpoint)
         except FencepostError as error:
@@ -200,7 +205,8 @@ class DevNode:
         }
         effects = [(name, effect) for name in resources for effect in resources[name].effects]
         submissions = [["submit", *effect, payload] for effect in effects if effect not in follow_ups]
-        self._show(str(self._definitions), f"reloads when {self._definitions} changes", submissions[:1])
+        more = [["record", "append", payload]] if configuration.log else submissions[:1]
+        self._show(str(self._definitions), f"reloads when {self._definitions} changes", more)
 
 
 def _announce(

@@ -11,6 +11,7 @@ from pathlib import Path
 
 from ....base.errors import ConfigurationError
 from ....base.forks import handle_signal
+from ....server.config.settings import RECORDS_FILE
 from ...app import Session, run_async, schedule_exit
 from .dev_sources import new_identity, prepare_sources
 
@@ -79,10 +80,16 @@ def _modified(roots: list[Path]) -> dict[str, int]:
     return found
 
 
-def run_child(session: Session, target: str, address: str, kept: bool, announce: Callable[[], None]) -> int:
-    """Run the node until a signal arrives or the parent has gone. ``kept`` is whether its directory stays."""
+def run_child(
+    session: Session, target: str, address: str, kept: bool, log: bool, announce: Callable[[list[list[str]]], None]
+) -> int:
+    """Run the node until a signal arrives or the parent has gone. ``kept`` is whether its directory stays.
+
+    ``announce`` gets the commands to suggest.
+    """
     from ....application.web_servers import loading_for_a_tool
     from ....application.worker.serving import load_outbox
+    from ....embedded.log.log import Log
     from ....embedded.node import Node
 
     parent = os.getppid()
@@ -96,6 +103,9 @@ def run_child(session: Session, target: str, address: str, kept: bool, announce:
     data_dir = os.environ.pop(CHILD_VARIABLE)
     single = Node.single(data_dir, outbox=outbox, address=address, create_tables=True)
     single._new = new_identity(kept=kept)
+    records = Path(data_dir, RECORDS_FILE)
+    if has_log := bool(log or outbox._deliveries or records.exists()):  # A node that has had a log cannot do without.
+        single._make = lambda settings, **options: Node(settings, Log(records), **options)
 
     async def run() -> int:
         stop = _stop_signal()
@@ -103,7 +113,7 @@ def run_child(session: Session, target: str, address: str, kept: bool, announce:
         async with single:
             if single.node is None:
                 raise ConfigurationError(f"another process runs the node of {data_dir}", next_step="stop it first")
-            announce()
+            announce([["record", "append", '{"FIELD": "VALUE"}']] * has_log)
             while not stop.is_set() and single.error is None and os.getppid() == parent:  # noqa: ASYNC110 - no event
                 await asyncio.sleep(WATCH_S / 5)
         schedule_exit(0)  # A handler that hangs must not keep the process from exiting.

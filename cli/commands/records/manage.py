@@ -3,6 +3,7 @@
 import click
 
 from ....api.records import OFFSET_MAX, LogInfo, ReadRecords, RecordPage
+from ....api.status import GetStatus
 from ....base.errors import FencepostError, NotFound, Outcome, OutcomeUnknown
 from ....base.principal import PermissionDenied
 from ....base.settings import did_you_mean
@@ -64,7 +65,8 @@ def info(session: Session, stream: str | None, consistency: str) -> None:
 @subcommand(
     examples=("fencepost record truncate --before 3 --dry-run", "fencepost record truncate --before 3 --yes"),
     help="Delete the records before an offset permanently, whether or not they have been read. It first names the "
-    "cursors that would lose unread records. The other records keep their offsets.",
+    "cursors that would lose unread records. It is refused if a delivery has yet to pass one of them. The other "
+    "records keep their offsets.",
 )
 @click.option("--before", type=click.IntRange(1), required=True, metavar="OFFSET", help="The first offset to keep.")
 @dry_run_option
@@ -83,6 +85,8 @@ def truncate(session: Session, before: int, dry_run: bool, yes: bool) -> None:
         named = [f"{name} ({number:,})" for name, number in losing.items()][:CURSORS_NAMED_MAX]
         more = f" and {len(losing) - len(named):,} more" if len(losing) > len(named) else ""
         session.render.warning(f"these cursors would lose unread records: {', '.join(named)}{more}")
+    if dry_run and (behind := [name for name, offset in log.deliveries.items() if offset + 1 < before]):
+        session.render.warning(f"it is refused until these deliveries have passed the records: {', '.join(behind)}")
     what = f"record {log.first}" if count == 1 else f"the {count:,} records {log.first} to {before - 1}"
     first, line = max(before, log.first), f"would delete {what}; nothing was changed"
     if not count:
@@ -142,12 +146,24 @@ def set_cursor(session: Session, name: str, offset: int) -> None:
     log = _info_if_allowed(session)
     if log is not None and offset > log.last:
         raise UsageProblem(f"the log ends at offset {log.last}, so the cursor was not set to {offset}")
-    session.run(lambda client: client.log().save_cursor(name, offset, rewind=True))
+    stream = _stream_of(session, name) if log is not None and name in log.cursors else ""
+
+    async def save(log: LogClient[bytes]) -> None:
+        log._sender.followed[name] = stream
+        await log.save_cursor(name, offset, rewind=True)
+
+    session.run(lambda client: save(client.log()))
     if log is not None and offset + 1 < log.first:
         session.render.warning(f"record {offset + 1} is truncated, so the cursor must be at least {log.first - 1}")
     previous = None if log is None else log.cursors.get(name)
     line = f"cursor {name} is at offset {offset}" + ("" if previous is None else f"; it was at {previous}")
     session.render.show_text("CursorChange", {"name": name, "offset": offset, "previous": previous}, [line])
+
+
+def _stream_of(session: Session, name: str) -> str:
+    """The stream that a cursor follows. If it were dropped, other streams' records would count as lag, and as lost."""
+    log = session.ask(GetStatus()).log
+    return log.cursors[name].stream if log is not None and name in log.cursors else ""
 
 
 @subcommand(
