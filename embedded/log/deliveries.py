@@ -144,10 +144,10 @@ class Deliveries:
         return DeliveryChanged(offset, self.running[name].cancelled)
 
     def _require_rest(self, name: str, term: int) -> None:
-        """A call that ends after the operator has emptied the projection would be repeated by the rebuild."""
+        """The operator empties the projection next. A call that ended after that would take effect twice."""
         if (settings := self.declared.get(name)) is None:
             raise WrongState(f"the leader does not declare delivery {name!r}", next_step="declare it on every node")
-        resource, steps = settings.resource, "undo what the records have done, rebuild, and then resume it"
+        resource, steps = settings.resource, "then rebuild, undo what the records have done, and resume it"
         if resource not in self.server.applier.cluster.pauses:
             pause = suggested("resource pause", resource)
             raise WrongState(f"resource {resource!r} is not paused", next_step=f"run:  {pause}; {steps}")

@@ -214,7 +214,13 @@ class Deliverer:
         """Returns the offset up to which all commands are committed."""
         sent = [self._connection.submit(encode(command), Wait.COMMITTED) for _, command in batch]
         self._connection.flush()
-        for (offset, command), answer in zip(batch, [await each for each in sent], strict=True):
+        try:
+            answers = [await each for each in sent]
+        except asyncio.CancelledError:
+            for each in sent:
+                each.cancel()  # Otherwise asyncio would log the error that each gets when the connection closes.
+            raise
+        for (offset, command), answer in zip(batch, answers, strict=True):
             if answer.status != AnswerStatus.DONE and answer.code not in _PASSED:
                 through, self.trouble, self.obstacle = min(through, offset - 1), answer.detail or answer.code, None
             elif answer.index and answer.index not in self._open:
