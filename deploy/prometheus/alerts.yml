@@ -109,6 +109,20 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations: {summary: "The replicas of the state machine of {{ $labels.job }} differ"}
+      - alert: FencepostLogFull
+        expr: max by (job) (fencepost_records_full) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "The log of {{ $labels.job }} refuses appends"}
+      - alert: FencepostDeliveryStopped
+        expr: max by (job, name) (max_over_time(fencepost_findings{subject="delivery", severity=~"failing|degraded", cause!="stalled"}[2m])) > 0
+        for: 3m
+        labels: {severity: critical}
+        annotations: {summary: "Delivery {{ $labels.name }} has stopped"}
+      - alert: FencepostUnreadRecordsLost
+        expr: max by (job, cursor) (fencepost_cursor_lost_records) > 0
+        labels: {severity: warning}
+        annotations: {summary: "Records were truncated before cursor {{ $labels.cursor }} had read them"}
       - alert: FencepostCommandsDelayed
         expr: min by (job, resource) (fencepost_oldest_pending_seconds) > 600
         for: 5m

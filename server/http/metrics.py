@@ -24,6 +24,9 @@ ELSEWHERE = "(elsewhere)"
 
 Clients can submit any resource name, so using those names would create unlimited time series.
 """
+CURSORS_NAMED_MAX = 100
+OTHERS = "(others)"
+"""The label value shared by the cursors beyond that limit. Clients can create any number of cursors."""
 
 
 class _Family(Metric):
@@ -57,7 +60,7 @@ def scrape(node: WiredNode) -> tuple[bytes, str]:
     """The body and content type of one scrape. Uses no global registry: several nodes may share a process."""
     out, registry = _Scrape(), CollectorRegistry()
     # The findings come first, because they update the health of resources and sources.
-    of_node = (_node, _machine, _machine_work, _peers, _disk, _elections)
+    of_node = (_node, _machine, _machine_work, _records, _peers, _disk, _elections)
     for section in (_findings, *of_node, _scopes, _commands, _resources, _sources, _effects):
         section(out, node)
     registry.register(out)
@@ -148,6 +151,28 @@ def _machine_work(out: _Scrape, node: WiredNode) -> None:
         {"interrupted": interrupted, "stuck": stuck}[name].add(count)
     for name, size in host.file_bytes().items():
         sizes.add(size, file=name)
+
+
+def _records(out: _Scrape, node: WiredNode) -> None:
+    if node.records is None or (log := node.records.status()) is None:
+        return
+    out.gauge("records_first_offset", "The offset of the oldest record, or of the next in an empty Log.").add(log.first)
+    out.gauge("records_last_offset", "The offset of the newest record that this node has applied.").add(log.last)
+    out.gauge("records_bytes", "The size of the records' data.").add(log.size_bytes)
+    out.gauge("records_full", "1 while appends are refused for lack of disk space.").add(log.is_full)
+    out.gauge("cursors", "The Log's cursors, including those without series of their own.").add(log.cursor_count)
+    lags, losses = Counter[str](), Counter[str]()
+    for rank, (name, cursor) in enumerate(sorted(log.cursors.items(), key=lambda item: (-item[1].lost, -item[1].lag))):
+        label = name if rank < CURSORS_NAMED_MAX else OTHERS
+        lags[label], losses[label] = max(lags[label], cursor.lag), max(losses[label], cursor.lost)
+    lag = out.gauge("cursor_lag_records", "Records after the cursor, including the lost ones.")
+    lost = out.gauge("cursor_lost_records", "Records that were truncated before the cursor had passed them.")
+    for label in lags:
+        lag.add(lags[label], cursor=label)
+        lost.add(losses[label], cursor=label)
+    behind = out.gauge("delivery_lag_records", "Records that have no command yet, or an unfinished one.")
+    for name, delivery in log.deliveries.items():
+        behind.add(delivery.lag, delivery=name)
 
 
 def _peers(out: _Scrape, node: WiredNode) -> None:

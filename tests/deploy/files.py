@@ -1,6 +1,7 @@
 """The contents of deploy/."""
 
 import json
+import re
 import shutil
 
 import pytest
@@ -31,6 +32,11 @@ def alerts():
 def dashboard_queries():
     panels = json.loads((DEPLOY / "grafana/dashboard.json").read_text())["panels"]
     return [target["expr"].replace("$__rate_interval", "1m") for panel in panels for target in panel.get("targets", ())]
+
+
+def is_about_logs(query):
+    """Only a cluster with a ``Log`` exports what such a query needs."""
+    return bool(re.search(r'fencepost_(records|cursor|delivery)_|subject="delivery"', query))
 
 
 def tool(name, *arguments, **options):

@@ -103,19 +103,23 @@ def ready(session: Session) -> None:
 
 @subcommand(
     examples=("fencepost check health --strict", "fencepost check health ledger --allow degraded --allow paused"),
-    help="Check the health of the named resources and sources, or of everything. Exit code 8 if one is not ok, 4 if "
+    help="Check the health of the named resources, sources, deliveries and cursors, or of everything. A delivery is "
+    "checked together with its resource. Exit code 8 if one is not ok, 4 if "
     "there is no leader. Due work that has not advanced for outbox.stall_after counts as degraded, and so does a "
     "resource or source that has lost its definition. Without --strict, whatever waits for a person is shown, but "
-    "fails the check only if it holds up work. Examples are a dead letter, a failed follow-up and a node that is down.",
+    "fails the check only if it holds up work. Examples are a dead letter, a failed follow-up, a node that is down, "
+    "and a cursor that has lost unread records.",
 )
 @click.argument("names", metavar="[NAME]...", nargs=-1, shell_complete=resource_names)
 @click.option("--allow", multiple=True, type=click.Choice(["degraded", "paused"]), help="Let this state pass too.")
 @click.option("--strict", is_flag=True, help="Also fail while anything waits for a person, such as a dead letter.")
 def health(session: Session, names: Sequence[str], allow: Sequence[str], strict: bool) -> None:
-    readings = [each.redacted() for each in health_notes.of_all(session.run(_assessed_status))]
-    readings = [each for each in readings if not names or each.name in names]
+    status = session.run(_assessed_status)
+    assessed = health_notes.of_named(status, names) if names else health_notes.of_all(status)
+    readings = [each.redacted() for each in assessed]
     if unknown := sorted(set(names) - {each.name for each in readings}):
-        raise NotFound(f"the leader has no resource or source {unknown[0]!r}", next_step="fencepost status")
+        kinds = "resource, source, delivery or cursor" if status.log else "resource or source"
+        raise NotFound(f"the leader has no {kinds} {unknown[0]!r}", next_step="fencepost status")
     rows = []
     for each in readings:
         waiting = each.open_decisions if strict else []

@@ -1,6 +1,6 @@
-"""The health of resources and sources in words, for ``status``, ``resource list`` and ``check health``."""
+"""The health of resources, sources and the log in words, for ``status``, ``resource list`` and ``check health``."""
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -13,16 +13,22 @@ from ....outbox.health.findings import HALTED
 from ....outbox.status import Finding, Health, HealthState, Severity, deciding
 from ....raft.reports import Pause
 from ...output import Renderer
+from . import log_notes
 
 _ERROR_LENGTH_MAX = 600
 _WITH_STEPS = ("disagreement", "lost-effects", "held")
 """The causes whose remedies have several steps. Each step gets a line, so that its command can be copied."""
 _ECHOES = (HALTED, HELD)
 """The messages of findings that are only a consequence of a halt or a hold."""
+_OF_LOG = ("log", "cursor", "delivery")
+"""These subjects can have the name of a resource or of the cluster, so a name alone does not identify them."""
 
 
 class Reading(NamedTuple):
-    """The findings of one subject. If it is defined and ``health`` is None, ``why_unknown`` gives the reason."""
+    """The findings of one subject. If it is defined and ``health`` is None, ``why_unknown`` gives the reason.
+
+    A cursor or a delivery has no ``health``. Without findings, it is described by its ``progress``.
+    """
 
     subject: str
     name: str
@@ -31,6 +37,11 @@ class Reading(NamedTuple):
     pause: Pause | None = None
     defined: bool = True
     why_unknown: str = ""
+    progress: str = ""
+
+    @property
+    def title(self) -> str:
+        return f"{self.subject} {_printable(self.name)}"
 
     @property
     def halted(self) -> bool:
@@ -44,7 +55,7 @@ class Reading(NamedTuple):
     @property
     def warns(self) -> bool:
         """Whether the subject is listed only for findings that hold up no work, as a node that is down is."""
-        return not self.defined and self.cause is None
+        return not self.defined and self.cause is None and bool(self.findings)
 
     @property
     def headline(self) -> Finding | None:
@@ -77,7 +88,7 @@ class Reading(NamedTuple):
         if self.cause and self.halted:
             return f"failing, because {self.cause.message}"
         if not self.defined:
-            return _printable((self.cause or self.findings[0]).message)
+            return _printable(self.headline.message) if self.headline else self.progress
         if (health := self.health) is None:
             return f"unknown: {self.why_unknown}"
         text = f"{health.state} since {render.time(health.since_ns)}"
@@ -117,8 +128,8 @@ def _why_unknown(status: Status) -> str:
     return f"the leader {status.node_id} has not begun to work on it yet"
 
 
-def of_all(status: Status) -> list[Reading]:
-    """The defined resources and sources, followed by every other subject that has a finding."""
+def of_all(status: Status, cursors: Collection[str] = ()) -> list[Reading]:
+    """The resources, sources and deliveries, those of ``cursors`` that exist, and all else that has a finding."""
     found: dict[tuple[str, str], list[Finding]] = {}
     for finding in findings_of(status):
         found.setdefault((finding.subject, finding.name), []).append(finding)
@@ -126,7 +137,23 @@ def of_all(status: Status) -> list[Reading]:
     defined += [(("source", name), each.health, None) for name, each in status.sources.items()]
     why = _why_unknown(status)
     readings = [Reading(*key, found.pop(key, []), health, pause, why_unknown=why) for key, health, pause in defined]
+    if log := status.log:
+        progress = {("delivery", name): log_notes.delivery_text(each) for name, each in sorted(log.deliveries.items())}
+        for name, cursor in log.cursors.items():
+            if name in cursors:
+                text = progress["cursor", name] = log_notes.cursor_text(cursor)
+                # The leader has findings about only a few cursors, but a check of another must not pass.
+                if cause := "restored" if cursor.restored else "lost-records" if cursor.lost else "":
+                    found.setdefault(("cursor", name), [Finding("cursor", name, Severity.ATTENTION, cause, text)])
+        readings += [Reading(*key, found.pop(key, []), defined=False, progress=text) for key, text in progress.items()]
     return readings + [Reading(*key, findings, defined=False) for key, findings in found.items()]
+
+
+def of_named(status: Status, names: Collection[str]) -> list[Reading]:
+    """A delivery gets nothing done without its resource, so that is included."""
+    deliveries = status.log.deliveries if status.log else {}
+    targets = {("resource", deliveries[name].resource) for name in names if name in deliveries}
+    return [each for each in of_all(status, names) if each.name in names or (each.subject, each.name) in targets]
 
 
 def of_resources(status: Status) -> list[Reading]:
@@ -136,7 +163,7 @@ def of_resources(status: Status) -> list[Reading]:
 def trouble_lines(readings: list[Reading], render: Renderer) -> Iterator[str]:
     for each in readings:
         if each.cause:
-            yield f"{each.subject} {each.name}: {each.summary(render)}"
+            yield f"{each.title}: {each.summary(render)}"
             yield from (f"  {line}" for line in each.details(render))
 
 
@@ -147,13 +174,14 @@ def finding_lines(readings: list[Reading], *, remedies: bool = False) -> Iterato
         for each in reading.findings:
             if each.message not in _ECHOES and (each is not shown or (remedies and each.remedy)):
                 what = "remedy" if each is shown else _printable(each.message)
-                yield f"{each.subject} {each.name}: {what}:  {_remedy(each)}".removesuffix(":  ")
+                yield f"{reading.title}: {what}:  {_remedy(each)}".removesuffix(":  ")
 
 
 def status_lines(status: Status, render: Renderer) -> Iterator[str]:
     if halts_of(status):
         yield "the cluster has halted: it executes nothing, and refuses the writes of clients"
     if readings := [each for each in of_all(status) if each.subject != "node"]:  # Those are shown as warnings.
-        yield "health: " + ", ".join(f"{each.name} {each.label}" for each in readings)
+        labels = (f"{each.title if each.subject in _OF_LOG else each.name} {each.label}" for each in readings)
+        yield "health: " + ", ".join(labels)
     yield from trouble_lines([each for each in readings if not each.halted], render)
     yield from finding_lines(readings)

@@ -14,7 +14,7 @@ from ...app import Session, subcommand
 from ...output import Column, Columns, Renderer
 from ..cluster.upgrade import level_lines
 from ..parameters import interval_option
-from . import health_notes
+from . import health_notes, log_notes
 from . import status_notes as notes
 from .cluster_view import ClusterView, NodeView
 from .leadership import leader_of, require_leader
@@ -35,7 +35,8 @@ _COLUMNS = (
 
 @subcommand(
     examples=("fencepost status", "fencepost status -o json"),
-    help="Show the members, the leader, the health of resources and sources, blocked lanes and warnings. An endpoint "
+    help="Show the members, the leader, the health of resources and sources, blocked lanes and warnings. With a "
+    "Log, it also shows the offsets, the size of the records, and the lag of each cursor and delivery. An endpoint "
     "that belongs to no member is marked as left over. DATA is the size of a node's log, snapshots and archive, and of "
     "the files of its SqliteMachine. A leader is confirmed if it answers and either a majority of voters "
     "name it or it holds its lease. "
@@ -68,7 +69,7 @@ def show(render: Renderer, view: ClusterView, own_warnings: Sequence[str] = ()) 
             "note=error",
         )
     else:  # Scripts count on the positions of the older columns.
-        more = ("note=error", "release=version", "data bytes")
+        more = ("note=error", "release=version", "data bytes", *(log_notes.COLUMNS if "log" in body else ()))
     columns = (*_COLUMNS, notes.pending_column(render), *more)
     render.show("Status", body, columns, rows="nodes", footer=list(_footer(view, render)))
     for warning in warnings:
@@ -80,9 +81,13 @@ def summarise(view: ClusterView) -> dict[str, Any]:
     nodes, findings = view.statuses, view.findings()
     newest = best_informed(nodes) if nodes else None
     members = {part: getattr(view.newest, part, []) for part in ("voters", "outgoing", "learners")}
+    rows = [_row(each, findings) for each in view.nodes]
+    if log := log_notes.log_of(nodes):
+        for row, node in zip(rows, view.nodes, strict=True):
+            row |= log_notes.figures(node.status.log if node.status else None)
     return {
         "leader": leader_of(view),
-        "nodes": [_row(each, findings) for each in view.nodes],
+        "nodes": rows,
         "members": {**members, "joint": view.newest.joint if view.newest else False},
         "priorities": newest.priorities if newest else {},
         "last_election": _last_election(nodes),
@@ -91,6 +96,7 @@ def summarise(view: ClusterView) -> dict[str, Any]:
         "feature_level": newest.feature_level if newest else 1,
         "supported_level": newest.supported_level if newest else 1,
         "machine": notes.machine_of(nodes),
+        **({"log": log} if log else {}),
         "resources": newest.resources if newest else {},
         "sources": newest.sources if newest else {},
         "findings": findings,
@@ -162,6 +168,8 @@ def _footer(view: ClusterView, render: Renderer) -> Iterator[str]:
     yield from level_lines(newest) if leader else ()
     yield from notes.machine_lines(nodes)
     yield from notes.tls_lines(nodes, render)
+    if log := log_notes.log_of(nodes):
+        yield from log_notes.lines(log)
     yield from health_notes.status_lines(newest, render)
     yield from notes.blocked_lane_lines(newest.resources)
     yield from notes.scheduled_lines(newest.resources, render)

@@ -2,6 +2,7 @@
 
 import asyncio
 import re
+from itertools import filterfalse
 
 import pytest
 import pytest_asyncio
@@ -14,7 +15,7 @@ from fencepost.outbox.health.findings import HALTED
 from fencepost.testing.cluster.local import node_command
 
 from ....cli.running import environment
-from ....deploy.files import alerts, dashboard_queries
+from ....deploy.files import alerts, dashboard_queries, is_about_logs
 from ....end_to_end.support import credit
 from ....processes import kill_async, start_process_async
 from ....waiting import eventually_async
@@ -148,9 +149,9 @@ async def test_the_nodes_export_every_series_of_the_alerts_and_the_dashboard(sit
     async with site.cluster.http((await site.cluster.roles())[0]) as http:
         families = text_string_to_metric_families((await http.get("/metrics")).text)
     samples = [sample for family in families for sample in family.samples]
-    for query in [*alerts().values(), *dashboard_queries()]:
+    for query in filterfalse(is_about_logs, [*alerts().values(), *dashboard_queries()]):
         grouped = set(", ".join(re.findall(r"by \((.*?)\)", query)).split(", ")) - {"", "job", "instance"}
-        # These nodes have no state machine. The tests of its metrics look for those series.
+        # These nodes have no state machine or log. The tests of their metrics look for those series.
         for name, selector in re.findall(r"(fencepost_(?!machine_)\w+)(\{.*?\})?", query):
             found = [sample.labels for sample in samples if sample.name == name and grouped <= set(sample.labels)]
             assert found, query
