@@ -5,6 +5,7 @@ const TOKEN_KEY = `fencepost-token:${BASE.pathname}`;
 const READ_TIMEOUT_MS = 4000;
 const ACTION_TIMEOUT_MS = 35000;
 const SCANS_MAX = 20;
+const INDENTS_MAX = 16; // Without a limit, a deeply nested megabyte would grow to hundreds.
 
 /** The bearer token lasts as long as the tab. Client certificates are the browser's business. */
 export const credential = {
@@ -67,13 +68,19 @@ export function segment(name = "") {
   return encodeURIComponent(name);
 }
 
-/** The members of a JSON object as indented source text. JSON.parse would round numbers and reorder keys. */
+/** The members of a JSON object or array as indented source text. JSON.parse would round numbers and reorder keys. */
 export function exactMembers(text) {
   const members = {};
   let name = null;
   let depth = 0;
-  const newline = () => `\n${"  ".repeat(depth)}`;
-  for (const part of text.match(/"[^"\\]*(?:\\.[^"\\]*)*"|\{\}|\[\]|[{}[\],:]|[^\s{}[\],:]+/g).slice(1, -1)) {
+  const newline = () => `\n${"  ".repeat(Math.min(depth, INDENTS_MAX))}`;
+  const parts = text.match(/"[^"\\]*(?:\\.[^"\\]*)*"|\{\}|\[\]|[{}[\],:]|[^\s{}[\],:]+/g);
+  let items = 0;
+  for (const part of parts.slice(1, -1)) {
+    if (name === null && parts[0] === "[") {
+      name = items++;
+      members[name] = "";
+    }
     if (name === null) {
       name = JSON.parse(part);
       members[name] = "";

@@ -1,4 +1,4 @@
-// The overview: the verdict, the work (resources and sources), and then Raft (nodes, fences and history).
+// The overview: the verdict, the work (log, machine, resources and sources), and then Raft (nodes, fences and history).
 
 import { action } from "./actions.js";
 import { post } from "./api.js";
@@ -7,6 +7,8 @@ import {
 } from "./dom.js";
 import { lag } from "./health.js";
 import { hold, loadPreview } from "./hold.js";
+import { log } from "./log.js";
+import { loadMachine, machine } from "./machine.js";
 import { resources, sources } from "./resources.js";
 import { lanes, leaderships, loadEvents, recentEvents } from "./timeline.js";
 
@@ -27,19 +29,25 @@ export function sample(cluster) {
 
 export const clusterView = {
   async load(cluster) {
-    const [events, preview] = await Promise.all([loadEvents(cluster), loadPreview(cluster)]);
-    return { events, preview };
+    const loading = [loadEvents(cluster), loadPreview(cluster), loadMachine(cluster)];
+    const [events, preview, program] = await Promise.all(loading);
+    return { events, preview, program };
   },
   render: (cluster, loaded, { all }) => overview(cluster, loaded ?? {}, Boolean(all)),
 };
 
-const overview = (cluster, { events, preview }, showsAll) => [
+/** A cluster that only runs a log or a state machine lacks nothing if it has no resources. */
+const hasOutbox = ({ resources, sources, best }) => resources.length + sources.length > 0 || !best.machine;
+
+const overview = (cluster, { events, preview, program }, showsAll) => [
   verdict(cluster),
   cluster.held && hold(cluster, preview, showsAll),
-  resources(cluster),
+  h("div", log(cluster)),
+  h("div", machine(cluster, program)),
+  hasOutbox(cluster) && resources(cluster),
   h("div", sources(cluster)),
   // A held cluster has neither read its sources, nor put anything in doubt, nor claimed a fence.
-  !cluster.held && section("Commands", h("div.figures",
+  !cluster.held && hasOutbox(cluster) && section("Commands", h("div.figures",
     figure("Commands per second", "rate", {}),
     figure("Pending", "pending", { state: "pending" }),
     figure("In doubt", "in_doubt", { state: "in-doubt" }, "warn"),
@@ -91,7 +99,7 @@ function node(status, cluster) {
   return card(leads ? "leads" : "", [badge(role, tone), transfer], facts({
     Term: count(status.term),
     Applied: count(status.applied_index),
-    Lag: count(lag(status, cluster)),
+    "Raft lag": count(lag(status, cluster)),
     Uptime: duration(status.uptime_s),
     "Disk free": `${(status.disk.free_bytes / 2 ** 30).toFixed(1)} GiB`,
     Version: status.version,

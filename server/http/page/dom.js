@@ -86,6 +86,11 @@ export const plural = (number, noun) => `${count(number)} ${noun}${number === 1 
 export const token = (value) => value && `${value.incarnation}.${value.term}`;
 export const shorten = (text) => (text?.length > 200 ? `${text.slice(0, 200)}…` : text);
 
+export function size(bytes) {
+  const [shift, unit] = [[30, "GiB"], [20, "MiB"], [10, "KiB"]].find(([bits]) => bytes >= 2 ** bits) ?? [0, "B"];
+  return `${(bytes / 2 ** shift).toFixed(shift ? 1 : 0)}\u00a0${unit}`;
+}
+
 export function duration(seconds) {
   if (seconds == null) return "–";
   const units = [[86400, "d"], [3600, "h"], [60, "min"], [1, "s"]];

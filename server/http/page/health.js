@@ -16,11 +16,17 @@ const BLOCKED_BECAUSE = {
 
 /** The messages of the findings that merely follow from a halt or a hold. */
 const ECHOES = ["the cluster has halted", "the cluster is held"];
+const SUBJECTS = {
+  resource: "", source: "Source ", node: "Node ", cluster: "Cluster ", log: "Log ", cursor: "Cursor ",
+  delivery: "Delivery ",
+};
+const OF_LOG = ["log", "cursor", "delivery"];
 const isHalt = ({ cause, severity }) => cause === "disagreement" && severity === "failing";
 
 /**
  * Adds `up`, `leader` (a status, if it holds its lease), `best` (the best informed status), the lists `resources` and
- * `sources`, whether the cluster is `held`, and the verdict.
+ * `sources`, the `log` if there is one, whether the cluster is `held`, and the verdict. `found` keeps the node's
+ * findings, because `findings` become their elements.
  */
 export function assess(body) {
   const nodes = body.nodes.toSorted((a, b) => a.node_id.localeCompare(b.node_id, "en", { numeric: true }));
@@ -32,7 +38,9 @@ export function assess(body) {
   const held = body.findings.some((each) => each.cause === "held");
   const [resources, sources] = [best.resources, best.sources ?? {}]
     .map((each) => withHealth(each, leader, body.findings.filter(isHalt), held));
-  const cluster = { ...body, nodes, up, leader, best, resources, sources, held };
+  // The leader may be of a release that does not report its log.
+  const log = best.log ?? up.find((node) => node.log)?.log;
+  const cluster = { ...body, nodes, up, leader, best, resources, sources, log, held, found: body.findings };
   const findings = [...healthFindings(cluster), ...backlogFindings(cluster), ...answers(cluster)]
     // Copies, because findings share elements and an element has one parent.
     .map((parts) => h("li", parts).cloneNode(true));
@@ -77,7 +85,7 @@ function* answers({ nodes, leader, findings }) {
 function* healthFindings({ leader, findings, resources, sources }) {
   for (const { subject, name, severity, cause, message, remedy, command } of findings) {
     if (cause === "starting" || ECHOES.includes(message)) continue;
-    const who = [{ resource: "", source: "Source ", node: "Node ", cluster: "Cluster " }[subject],
+    const who = [SUBJECTS[subject],
       subject === "resource" && cause === "undefined" ? link(name, "commands", { resource: name }) : code(name)];
     const card = { resource: resources, source: sources }[subject]?.find((each) => each.name === name);
     const list = (text) => [who, " has ", link(text, "commands", { resource: name, state: cause }), "."];
@@ -85,6 +93,8 @@ function* healthFindings({ leader, findings, resources, sources }) {
     const next = remedy && [muted(" Next step: "), remedy];
     const losses = [" ", link("List the losses", "losses", {})];
     if (isHalt({ cause, severity })) yield [h("b", "The cluster has halted: "), `${message}.`, next];
+    // A remedy can quote a name, whose spaces must survive being copied.
+    else if (OF_LOG.includes(subject)) yield [who, `: ${message}.`, show, h("span.verbatim", next)];
     else if (cause === "held") yield [who, `: ${message}.`, next];
     else if (cause === "lost-effects") yield [who, `: ${message}.`, losses];
     else if (cause === "disagreement" && remedy.includes("cluster losses")) yield [who, `: ${message}.`, losses];
@@ -107,7 +117,8 @@ function* backlogFindings({ resources, findings }) {
     const { missing_effects: missing, backlog } = each;
     if (missing?.length) yield ["The service of ", name, " lacks ", code(missing.join(", ")), "."];
     if (each.warning) yield [name, `: ${each.warning}.`];
-    if (backlog?.warning && !findings.some((found) => found.cause === "full" && found.name === each.name)) {
+    const isFull = (found) => found.subject === "resource" && found.cause === "full" && found.name === each.name;
+    if (backlog?.warning && !findings.some(isFull)) {
       yield [name, ` has used ${Math.floor(100 * backlog.used)}% of its backlog limit.`];
     }
     for (const lane of each.blocked_lanes?.lanes.slice(0, 3) ?? []) {

@@ -7,7 +7,9 @@ import { commandsView, selection } from "./commands.js";
 import { badge, code, h, href, muted, problem, time, update } from "./dom.js";
 import { assess } from "./health.js";
 import { heldNotice } from "./hold.js";
+import { cursorsView } from "./log.js";
 import { lossesView } from "./losses.js";
+import { recordsView } from "./records.js";
 import { scopesView } from "./scopes.js";
 
 const POLL_MS = 1000;
@@ -15,6 +17,7 @@ const SLOW_POLL_MS = 10000;
 const TYPING_MS = 250;
 const VIEWS = {
   cluster: clusterView, commands: commandsView, command: commandView, losses: lossesView, scopes: scopesView,
+  records: recordsView, cursors: cursorsView,
 };
 const main = document.querySelector("main");
 
@@ -71,6 +74,7 @@ function render() {
   for (const tab of document.querySelectorAll("nav a")) {
     tab.ariaCurrent = tab.hash.startsWith(`#${route.name}`) ? "page" : null;
   }
+  document.querySelector("nav [href='#records']").hidden = !cluster?.log;
   update(document.querySelector("#session"), !denied() && session(state));
   update(document.querySelector("#connection"), !denied() && connection());
   if (denied()) update(main, signIn());
