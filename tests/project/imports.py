@@ -70,6 +70,7 @@ ONLY_THESE = {
 APPLICATIONS = (
     "jepsen.rigs.bank.program",
     "jepsen.rigs.judge.shop",
+    "jepsen.rigs.log.deliveries.program",
     "jepsen.rigs.log.events",
     "jepsen.rigs.log.program",
     "jepsen.rigs.log.users",

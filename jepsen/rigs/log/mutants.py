@@ -3,13 +3,18 @@
 from collections.abc import Iterable
 
 from ....client.log import reading, sending
-from ....embedded.log import ids, queries, state, streams, tables
+from ....embedded.log import delivery_rows, ids, queries, state, streams, tables
+from ....embedded.log.delivering import Deliverer
 from ....embedded.log.log import Log
+from ....outbox.state import delivery_ids
 from ...proof.mutants.mutant import Mutant, mutants_of
-from .rules import History
-from .simulated import run
+from ..store.runner import Outcome
+from . import rules, simulated
+from .deliveries import rules as delivery_rules
+from .deliveries import simulated as with_deliveries
 
 _mutant = mutants_of("log")
+_in_deliveries = mutants_of("deliveries")
 
 MUTANTS = (
     _mutant("ids are not looked up", ids.AppendIds.known, "self.get(each.id)", "None"),
@@ -29,14 +34,42 @@ MUTANTS = (
     _mutant("an unknown outcome is reported as a refusal", sending._Waiting.fail, "self.unknown is not None", "False"),
     _mutant("calls that share an append get one offset", sending._Waiting.succeed, "end == total", "True"),
     _mutant("a restart repeats generated ids", Log._entropy, "self._started.entropy(size)", "str(self).encode()"),
+    _in_deliveries(
+        "a delivery saves its offset before its commands",
+        Deliverer._submit,
+        "sent = [",
+        "await self._site.node.propose(Advance(self.name, self.round, through))\n    sent = [",
+    ),
+    _in_deliveries("a delivered record has no lane", Deliverer._convert, "record.stream or self.name", '""'),
+    _in_deliveries("a delivery's id is only the offset", Deliverer._convert, "+ key +", '+ f"{record.offset}-0" +'),
+    _in_deliveries("a prefix is ignored", Deliverer._convert, "startswith(settings.prefix)", 'startswith("")'),
+    _in_deliveries("a rebuild has no new ids", delivery_ids.id_parts, "if round_ else", "if False else"),
+    _in_deliveries(
+        "a rebuild leaves the earlier commands", Deliverer._begin_round, "if row.round else", "if False else"
+    ),
+    _in_deliveries("a restored delivery does not wait", Deliverer._step, "row.incarnation < site.incarnation", "False"),
+    _in_deliveries(
+        "retention ignores deliveries",
+        queries.first_to_keep,
+        "min(free, STEP_RECORDS)",
+        "STEP_RECORDS",
+        None,
+        ((delivery_rows.check_truncation, "(before,)", "(0,)"),),
+    ),
 )
+
+
+def _run(area: str, seed: int) -> Outcome:
+    if area == "deliveries":
+        return with_deliveries.run(seed, delivery_rules.History())
+    return simulated.run(seed, rules.History())
 
 
 def catch(mutant: Mutant, seeds: Iterable[int]) -> str:
     """The first seed that fails with the fault, and why. Empty if there is none."""
     for seed in seeds:
         with mutant.plant():
-            violations = run(seed, History()).violations
+            violations = _run(mutant.area, seed).violations
         if violations:
             return f"seed {seed}: {violations[0].splitlines()[0]:.150}"
     return ""

@@ -32,9 +32,19 @@ _LOST_ENTRIES = 10
 _NEEDED = ("kill", "kill_all", "freeze", "partition", "lose_state", "copies under a follower")
 
 
-class _Programs(Programs):
+class LogPrograms(Programs):
     def _is_expected(self, error: dict[str, Any]) -> bool:
         return is_explained(error, [program.STATE_FILE])
+
+    async def restore(self, backup: Path) -> None:
+        """Replace every node's files by the backup, and release the cluster."""
+        self.kill(*NODES)
+        for node in NODES:
+            shutil.rmtree(self.data_path(node))
+            shutil.rmtree(self.state_folder(node))
+            restore(backup, self.data_path(node), node)
+        await self.launch()
+        await self.release()
 
 
 class _InThreads:
@@ -54,7 +64,7 @@ class _InThreads:
 
 def run(folder: Path, seed: int, rounds: int, note: Callable[[str], None], prelude: str = "") -> Outcome:
     """Inject every fault ``rounds`` times. Raises :class:`CheckFailed` if the run cannot finish."""
-    programs, history = _Programs(folder, program.__name__, prelude=prelude), History()
+    programs, history = LogPrograms(folder, program.__name__, prelude=prelude), History()
     with closing(Journal(folder)) as journal:
         try:
             last, counts = asyncio.run(_drive(programs, journal, history, seed, rounds, note))
@@ -65,7 +75,7 @@ def run(folder: Path, seed: int, rounds: int, note: Callable[[str], None], prelu
 
 
 async def _drive(
-    programs: Programs, journal: Journal, history: History, seed: int, rounds: int, note: Callable[[str], None]
+    programs: LogPrograms, journal: Journal, history: History, seed: int, rounds: int, note: Callable[[str], None]
 ) -> tuple[int, Counter[str]]:
     last, backup = 0, programs.folder / "backup"
 
@@ -126,16 +136,10 @@ async def _drive(
     return last, nemesis.counts + history.counts
 
 
-async def _restore(programs: Programs, journal: Journal, backup: Path) -> None:
-    """Replace every node's files by the backup. The users wait until the restored log has been looked at."""
-    programs.kill(*NODES)
-    for node in NODES:
-        shutil.rmtree(programs.data_path(node))
-        shutil.rmtree(programs.state_folder(node))
-        restore(backup, programs.data_path(node), node)
+async def _restore(programs: LogPrograms, journal: Journal, backup: Path) -> None:
+    """The users wait until the restored log has been looked at."""
     (wait_file := programs.folder / program.WAIT_FILE).touch()
-    await programs.launch()
-    await programs.release()
+    await programs.restore(backup)
     async with programs.client() as client:
         await Users(client.log(), "client", "restore", journal.write, program.PAUSE_S).note_restore()
     wait_file.unlink()

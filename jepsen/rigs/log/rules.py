@@ -322,12 +322,14 @@ class History:
 
 
 def is_explained(error: Mapping[str, Any], wiped: Iterable[str]) -> bool:
-    """Whether a logged error only reports the hold after a restore, or that one of the ``wiped`` files is missing.
+    """Whether a logged error only reports what waits after a restore, or that one of the ``wiped`` files is missing.
 
     So a node fails the run if its state differs, or if it gives way for any other reason.
     """
     reason = error.get("reason", "")
-    return error.get("cause") == "held" or any(f"{path}) is missing; this node waits" in reason for path in wiped)
+    return error.get("cause") in ("held", "restored") or any(
+        f"{path}) is missing; this node waits" in reason for path in wiped
+    )
 
 
 NEEDED = (

@@ -41,8 +41,11 @@ class Refused(Unanswered):
 class Programs(LocalCluster):
     """Runs ``module`` on every node. ``prelude`` is Python that runs first; tests plant faults with it."""
 
-    def __init__(self, folder: Path, module: str, *, prelude: str = "", snapshot_entries: int = 30) -> None:
-        super().__init__(folder, nodes=NODES, definitions=_SETTINGS.format(snapshot_entries=snapshot_entries))
+    def __init__(
+        self, folder: Path, module: str, *, prelude: str = "", snapshot_entries: int = 30, definitions: str = ""
+    ) -> None:
+        settings = _SETTINGS.format(snapshot_entries=snapshot_entries)
+        super().__init__(folder, nodes=NODES, definitions=settings + definitions)
         self.snapshot_entries = snapshot_entries
         self.releases = dict.fromkeys(NODES, 1)
         """The release of the program at each node's next start."""

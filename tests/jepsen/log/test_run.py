@@ -7,6 +7,7 @@ import pytest
 from fencepost.jepsen.rigs.log import processes, simulated
 from fencepost.jepsen.rigs.log.mutants import MUTANTS, catch
 from fencepost.jepsen.rigs.log.rules import History, check_coverage
+from fencepost.jepsen.rigs.log.scene import CLIENT, FAULTS
 
 
 @pytest.mark.slow
@@ -14,7 +15,7 @@ def test_simulated_seeds_pass_and_reach_everything():
     outcomes = [simulated.run(seed, History()) for seed in (3, 4)]
     assert [each.violations for each in outcomes] == [[], []]
     counts = sum((each.counts for each in outcomes), Counter())
-    assert list(check_coverage(counts, [*simulated.FAULTS, "upgrades"], [simulated.CLIENT])) == []
+    assert list(check_coverage(counts, [*FAULTS, "upgrades"], [CLIENT])) == []
 
 
 @pytest.mark.slow

@@ -1,0 +1,1 @@
+"""The deliveries of a ``Log`` under faults, with retention, rebuilds and a restore."""
