@@ -201,6 +201,7 @@ class LogClient[T]:
         request = SaveCursor(_name("cursor", name), 0, rewind=bool(rewind))
         request.stream = self._sender.followed.get(name, "")
         if isinstance(handled, Record):
+            request.stream = request.stream if request.stream == handled.stream else ""
             request.offset, request.time_ns = _number("the offset", handled.offset), handled.time_ns
         else:
             request.offset, request.incarnation = _number("the offset", handled), self._read_in.get(name, 0)

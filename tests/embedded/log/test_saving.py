@@ -170,8 +170,8 @@ async def test_the_cursor_of_one_stream_is_saved_with_its_name():
         saves = noted_saves(log)
         async with aclosing(log.follow(stream="s", cursor="c", save=True)) as records:
             await take(records, 2)
-        for stream in ("t", None):
-            await log.save_cursor("d", await anext(log.follow(stream=stream, cursor="d")))
+        await log.save_cursor("d", (await anext(log.follow(stream="t", cursor="d"))).offset)
+        await log.save_cursor("d", (await log.read(3))[0])
         assert [(each.name, each.offset, each.stream) for each, _ in saves] == [
             ("c", 1, "s"),
             ("d", 2, "t"),
