@@ -228,3 +228,50 @@ def test_throw_away_node_follows_its_like_but_not_a_kept_directory(dev, tmp_path
 @pytest.mark.parametrize(("stamp", "kept"), [(Stamp(), False), (Stamp("history"), True)])
 def test_claim_of_an_earlier_release_is_of_a_kept_directory_once_it_has_a_stamp(stamp, kept):
     assert is_of_kept_directory(SourceState(owner=Owner("dev", 1_790_000_000_123, 1), stamp=stamp)) == kept
+
+
+DELIVERING = """
+from fencepost import EffectContext, Outbox, Record
+
+outbox = Outbox()
+outbox.handlers("mail", guarantee="keyed")
+
+@outbox.effect(resource="mail")
+def tell(context: EffectContext, record: Record[dict]) -> None: ...
+
+outbox.deliver(tell)
+"""
+DELIVERY = 'effects.note.sql = "SELECT :key"\n[deliveries.tell]\nresource = "ledger"\neffect = "note"\n'
+
+
+@pytest.mark.endure
+@pytest.mark.parametrize(
+    ("target", "file", "text", "without"),
+    [
+        ("resources.toml", "resources.toml", LEDGER + DELIVERY, LEDGER),
+        ("shop:outbox", "shop.py", DELIVERING, DELIVERING.removesuffix("outbox.deliver(tell)\n")),
+    ],
+    ids=["file", "module"],
+)
+def test_dev_runs_a_log_for_deliveries_and_keeps_it_without_them(dev, tmp_path, target, file, text, without):
+    (tmp_path / file).write_text(text)
+    with dev(target, "--data-dir", "kept") as node:
+        assert run(*shlex.split(node.printed["next"][-1])[1:]).stdout == "1\n"
+
+        def progress():
+            items = run_json("delivery", "list", "--endpoints", node.printed["client"])[1]["items"]
+            return [(each["name"], each["offset"], each["lag"]) for each in items]
+
+        eventually(lambda: progress() == [("tell", 1, 0)], within_s=30, what="the delivery")
+    (tmp_path / file).write_text(without)
+    with dev(target, "--data-dir", "kept") as node:
+        assert run(*shlex.split(node.printed["next"][-1])[1:]).stdout == "2\n"
+
+
+@pytest.mark.endure
+def test_dev_says_that_the_first_delivery_needs_a_restart_unless_it_has_a_log(dev, tmp_path):
+    for flags, said in (((), "deliveries need a log"), (["--log"], "Reloaded")):
+        (tmp_path / "resources.toml").write_text(LEDGER)
+        with dev(*flags) as node:
+            save(tmp_path / "resources.toml", LEDGER + DELIVERY)
+            node.wait_until_it_says(said)

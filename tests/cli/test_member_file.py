@@ -56,6 +56,13 @@ def test_the_file_differs_only_in_the_nodes_own_settings(trio: Cluster, tmp_path
     assert path.read_text().endswith("\n" + SHARED), "as it stands, comments included"
 
 
+@pytest.mark.parametrize("path", ["", 'path = "own.db"'])
+def test_the_log_is_carried_over_with_a_warning_if_two_nodes_could_share_its_file(trio, tmp_path, path):
+    other = load(like(tmp_path, f'{GOOD}[log]\nmax_age = "1d"\n{path}\n'))
+    assert ("log.path was copied" in run(*config(trio, tmp_path)).stderr) == bool(path)
+    assert load(tmp_path / "n4.toml").log == other.log is not None
+
+
 def test_the_new_node_shares_the_file_of_definitions(trio, tmp_path):
     (tmp_path / "shared.toml").write_text(LEDGER)
     like(tmp_path, GOOD.replace("[node]\n", '[node]\ndefinitions = "shared.toml"\n'))

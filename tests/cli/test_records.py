@@ -455,6 +455,9 @@ async def test_the_remedy_for_a_streams_truncated_records_gives_an_offset(sh):
     async with sh.process("record follow --stream s --cursor c --raw") as process:
         assert await process.stdout.readline() == b"2\n"
         await sh.cursor_reaches("c", 5)
+    await sh("cursor set c 4")
+    async with sh.cluster.client() as client:
+        assert (await client.status()).log.cursors["c"].stream == "s"
 
 
 async def test_a_full_log_refuses_appends_until_there_is_room(sh, monkeypatch):

@@ -17,6 +17,7 @@ import structlog
 from tests.waiting import eventually
 
 from ..processes import run_process
+from ..server.config_helpers import GOOD
 from .support import Add, Mail, Post, counting, mailing
 
 pytestmark = pytest.mark.slow
@@ -89,6 +90,14 @@ def test_public_api_imports_no_cli_or_resource_library() -> None:
     assert not {name for name in modules if name.partition(".")[0] in unwanted}
     assert not modules & {"fencepost.cli", "fencepost.jepsen", "fencepost.testing"}
     assert ("rich" in modules) <= ("rich" in loaded("import structlog"))
+
+
+def test_only_a_node_with_a_log_loads_its_modules(tmp_path: Path) -> None:
+    program = "from pathlib import Path; from fencepost.cli.commands.processes.node import load, runner_of\n"
+    for table in ("", "[log]"):
+        (path := tmp_path / "n1.toml").write_text(GOOD + table)
+        modules = loaded(f"{program}runner_of(load(Path({str(path)!r})))")
+        assert ("fencepost.embedded" in modules) == ("fencepost.application" in modules) == bool(table)
 
 
 def test_package_import_is_lazy() -> None:

@@ -33,9 +33,9 @@ def list_deliveries(session: Session) -> None:
 @subcommand(
     examples=("fencepost delivery rebuild balances --yes", "fencepost delivery rebuild balances --from 2 --yes"),
     help="Deliver the records again under new ids, so that each takes effect once more. First run `resource pause` for "
-    "the delivery's resource, and undo there what those records have done, for example by emptying the projection. "
-    "Afterwards run `resource resume`. The delivery's unfinished commands for those records are cancelled. It is safe "
-    "to repeat while the resource stays paused.",
+    "the delivery's resource. The rebuild checks that no call still runs, and cancels the unfinished commands of those "
+    "records. Only then undo what they have done, for example by emptying the projection, and run `resource resume`. "
+    "It is safe to repeat while the resource stays paused.",
 )
 @_name
 @click.option("--from", "start", type=_OFFSET, default=1, show_default=True, metavar="OFFSET", help="The first record.")
@@ -47,7 +47,8 @@ def rebuild(session: Session, name: str, start: int, yes: bool) -> None:
     cancelled = session.run(lambda client: client.log().rebuild_delivery(name, start), timeout_s=REBUILD_TIMEOUT_S)
     lines = [f"delivery {name} begins again at offset {start}; unfinished commands cancelled: {cancelled:,}"]
     if log is not None and name in log.deliveries:
-        lines.append(f"To let it run:  {suggested('resource resume', log.deliveries[name].resource)}")
+        resume = suggested("resource resume", log.deliveries[name].resource)
+        lines.append(f"Now undo what those records have done, such as rows in a projection. Then:  {resume}")
     _show(session, name, start - 1, lines, cancelled)
 
 

@@ -11,7 +11,7 @@ from ....api.records import OFFSET_MAX, StoredRecord
 from ....base.errors import CommandInvalid, RecordsTruncated
 from ....base.values import dumps, suggested
 from ....client.log.client import BYTES, LogClient
-from ....client.log.reading import Record, decoded
+from ....client.log.reading import decoded
 from ....client.log.sending import PASSING
 from ...app import Session, UsageProblem, subcommand
 from ...output import Column, Columns, Renderer, buffer_stdout
@@ -165,7 +165,7 @@ async def _save(log: LogClient[bytes], cursor: str, handled: StoredRecord) -> No
     """Save the cursor. Like ``record follow`` itself, this keeps retrying during an outage."""
     while True:
         with suppress(*PASSING):
-            await log.save_cursor(cursor, Record(handled.offset, handled.time_ns, handled.data))
+            await log.save_cursor(cursor, next(decoded([handled], BYTES)))
             return
 
 
