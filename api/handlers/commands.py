@@ -274,7 +274,7 @@ class CommandCalls:
     def discard(self, request: DiscardCommand, call: CommandCall) -> None:
         _, command, note = self._find(request)
         if not may_be_discarded(self.machine, command):
-            raise _wrong(command, "only a dead letter can be discarded, or a failed follow-up that health reports")
+            raise _wrong(command, "only a dead letter can be discarded, or a failed command that health reports")
         entry = Discard(command.operation_id, note)
         if command.state is CommandState.DEAD:
             self._propose(call, command, entry, "discarded")

@@ -19,15 +19,17 @@ from ...api.record_json import JsonForm
 from ...api.records import OFFSET_MAX
 from ...base.errors import FencepostError, NotFound, NotLeader, OutcomeUnknown, WrongState
 from ...base.settings import did_you_mean
+from ...base.token import FencingToken
 from ...base.values import suggested
 from ...machines.hosts.interface import no_query
 from ...outbox.state.command_state import CommandState
 from ...server.config.deliveries import DeliverySettings
 from ..running_node import RunningNode
 from .changes import Advance, Begin, Change, Confirm, Forget, Rewind
-from .delivering import SAVE_EVERY_S, Deliverer, open_commands
+from .delivering import SAVE_EVERY_S, Deliverer
 from .delivery_rows import Delivery
 from .machine import LogMachine
+from .open_commands import open_commands
 
 if TYPE_CHECKING:
     from ..node import Node
@@ -121,7 +123,7 @@ class Deliveries:
         match request:
             case RebuildDelivery():
                 if row.round != request.round:
-                    self._require_rest(name, tenure.token.term)
+                    await self._require_rest(name, tenure.token)
                 change = Rewind(name, request.round, request.start, self.incarnation)
             case SkipRecord():
                 own = self.running.get(name)
@@ -143,7 +145,7 @@ class Deliveries:
             raise OutcomeUnknown("the delivery's earlier commands may not be cancelled yet", next_step="repeat this")
         return DeliveryChanged(offset, self.running[name].cancelled)
 
-    def _require_rest(self, name: str, term: int) -> None:
+    async def _require_rest(self, name: str, token: FencingToken) -> None:
         """The operator empties the projection next. A call that ended after that would take effect twice."""
         if (settings := self.declared.get(name)) is None:
             raise WrongState(f"the leader does not declare delivery {name!r}", next_step="declare it on every node")
@@ -151,8 +153,12 @@ class Deliveries:
         if resource not in self.server.applier.cluster.pauses:
             pause = suggested("resource pause", resource)
             raise WrongState(f"resource {resource!r} is not paused", next_step=f"run:  {pause}; {steps}")
-        for each in open_commands(self.server.machine, resource, name):
-            if each.state is CommandState.DISPATCHED and each.token and each.token.term == term:
+        outbox, hold = self.server.machine, self.server.hold.hold
+        if hold or not await _until(lambda: resource in outbox.tokens and outbox.tokens[resource].token == token, 2):
+            message = f"this leader has not claimed resource {resource!r}, so an earlier one's call could still arrive"
+            raise WrongState(message, next_step=hold.remedy if hold else "fencepost check health")
+        for each in open_commands(outbox, resource, name):
+            if each.state is CommandState.DISPATCHED and each.token == token:
                 raise WrongState(f"{each.operation_id!r} is still running", next_step=f"wait for its end; {steps}")
 
 

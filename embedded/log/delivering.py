@@ -8,33 +8,29 @@ from __future__ import annotations
 
 import asyncio
 from base64 import b64encode
-from collections.abc import Iterator
 from functools import partial
 from typing import TYPE_CHECKING
 
 from msgspec import json
 
 from ...api.local_connection import LocalConnection
-from ...api.many import IDS_MAX, CancelMany, DiscardMany
 from ...api.records import StoredRecord
 from ...base.errors import (
     CommandInvalid,
     FencepostError,
     OperationIdExpired,
     OperationIdReused,
-    Outcome,
     TransportError,
 )
 from ...base.logs import get_logger
 from ...outbox.requests import AnswerStatus, Wait
 from ...outbox.state.backlog import load_of
 from ...outbox.state.codec import Command, check_sizes, encode
-from ...outbox.state.delivery_ids import delivered, id_parts
-from ...outbox.state.record import TERMINAL, CommandRecord
-from ...outbox.state.state import OutboxState
+from ...outbox.state.delivery_ids import id_parts
 from ...server.config.deliveries import DeliverySettings
 from .changes import Advance
 from .delivery_rows import Delivery
+from .open_commands import end_earlier_rounds, open_commands, open_tables
 from .queries import to_deliver
 
 if TYPE_CHECKING:
@@ -51,17 +47,6 @@ PAUSE_S_MIN, PAUSE_S_MAX = 0.005, 0.2
 
 _PASSED = OperationIdReused.code, OperationIdExpired.code
 """The cluster has had a command for the record, which was for another effect or is forgotten."""
-
-
-def open_tables(outbox: OutboxState, resource: str) -> list[dict[int, CommandRecord]]:
-    """The resource's commands that stay in memory until they succeed, or until an operator gives them up."""
-    return [each.get(resource, {}) for each in (outbox.pending, outbox.dead, outbox.failed_follow_ups)]
-
-
-def open_commands(outbox: OutboxState, resource: str, name: str) -> Iterator[CommandRecord]:
-    prefix = id_parts(name, 0)[0]
-    for table in open_tables(outbox, resource):
-        yield from (each for each in table.values() if each.operation_id.startswith(prefix))
 
 
 class Deliverer:
@@ -120,39 +105,23 @@ class Deliverer:
         if server.hold.hold or resource in server.applier.cluster.pauses:
             self.moved_ns = server.loop.now()
             return False
-        if self.obstacle or min(room := self._room()) <= 0:
+        if self.obstacle or min(self._room()) <= 0:
             return False
         query = partial(to_deliver, self.offset + 1, BATCH_RECORDS, site.incarnation)
         records, earlier_ns = await site.node.read(query, consistency="stale")
         # An earlier incarnation may have delivered these records after the backup, unless this one began the round.
-        batch, through = self._convert(records, earlier_ns if row.round_incarnation < site.incarnation else 0, *room)
+        not_before_ns = earlier_ns if row.round_incarnation < site.incarnation else 0
+        batch, through = self._convert(records, not_before_ns, *self._room())  # Others may have taken room meanwhile.
         before, self.offset = self.offset, await self._submit(batch, through)
         self._is_unsaved.set()
         return self.offset > before
 
     async def _begin_round(self, row: Delivery) -> None:
-        """End the commands of earlier rounds whose records this one delivers too, or those would take effect twice."""
-        outbox, unfinished, ended = self._server.machine, list[str](), list[str]()
-        for resource in outbox.pending if row.round else ():
-            for each in open_commands(outbox, resource, self.name):
-                if (its := delivered(each.operation_id)) and its.round != row.round and its.offset >= row.round_start:
-                    (ended if each.state in TERMINAL else unfinished).append(each.operation_id)
-        self.cancelled = await self._end(CancelMany, unfinished) + await self._end(DiscardMany, ended)
-        own = open_commands(outbox, self.settings.resource, self.name)
+        self.cancelled = await end_earlier_rounds(self._connection, self._server.machine, self.name, row)
+        own = open_commands(self._server.machine, self.settings.resource, self.name)
         self._open = {each.index: load_of(len(each.payload)) for each in own}
         self._load = sum(self._open.values())
         self.round, self.offset, self.obstacle = row.round, row.offset, None
-
-    async def _end(self, request: type[CancelMany | DiscardMany], ids: list[str]) -> int:
-        """Returns how many commands the request has ended. It is refused for those that have ended meanwhile."""
-        count = 0
-        while ids:
-            reply = await self._connection.ask(request(ids[:IDS_MAX], f"delivery {self.name} was rebuilt"))
-            if failed := [each for each in reply.errors if each.outcome != Outcome.REFUSED]:
-                raise FencepostError(failed[0].message)
-            answered = {*(each.id for each in reply.decisions), *(each.id for each in reply.errors)}
-            ids, count = [each for each in ids if each not in answered], count + len(reply.decisions)
-        return count
 
     def _room(self) -> tuple[int, int, int]:
         """The load, the commands and the bytes that may be submitted now."""

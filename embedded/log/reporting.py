@@ -10,7 +10,7 @@ from ...base.settings import format_duration
 from ...base.values import suggested
 from ...outbox.status import Finding, Severity
 from .deliveries import Deliveries
-from .delivering import open_commands
+from .open_commands import open_commands
 from .positions import Cursor, Positions
 
 CURSORS_SHOWN, CURSORS_REPORTED = 1000, 20

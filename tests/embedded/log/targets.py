@@ -22,12 +22,16 @@ class Target:
 
         @self.outbox.effect(name, resource=name, payload=Record[kind])
         async def take(context, record):
+            await self.delay()
             if error := self.failure(record):
                 raise error
             self.calls[context.operation_id] += 1
             self.taken.setdefault(context.operation_id, record)
 
         self.effect = self.outbox.deliver(take, **delivery or {})
+
+    async def delay(self):
+        """A test replaces this to hold the calls."""
 
     @property
     def offsets(self):

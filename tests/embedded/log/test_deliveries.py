@@ -1,5 +1,6 @@
 """Deliveries: each record becomes one command, through failovers, outages, rebuilds and restores."""
 
+import asyncio
 from datetime import timedelta
 
 import pytest
@@ -79,16 +80,18 @@ async def test_a_stopped_target_holds_its_records_on_disk_and_delays_no_other_de
 
 
 @simulated
-async def test_a_delivery_leaves_half_of_a_small_limit_to_other_callers():
+async def test_deliveries_leave_half_of_a_small_limit_to_other_callers():
     target = Target(max_pending=10)
     target.failure = lambda record: Retryable("down")
+    for name in "ab":
+        target.outbox.deliver(target.effect, name=name)
     async with delivering_to(target, 1) as cluster:
         await fill(cluster.machines["n1"], 50)
         await pass_time(2)
-        assert (await status_of(cluster)).log.deliveries["target"].unfinished == 5
+        assert sum(each.unfinished for each in (await status_of(cluster)).log.deliveries.values()) == 5
         target.failure = lambda record: None
         await pass_time(120)
-        assert target.offsets == [*range(1, 51)]
+        assert target.offsets == sorted([*range(1, 51)] * 3)
 
 
 @simulated
@@ -170,6 +173,28 @@ async def test_a_rebuild_uses_new_ids_and_ends_the_earlier_commands_of_its_recor
         await client.resume("target")
         await pass_time(5)
         assert (target.offsets, await findings_in(cluster)) == ([1, 2, 3, 4, 4, 5, 6, 6, 7, 7, 8, 9, 9], {})
+
+
+@simulated
+async def test_a_rebuild_gives_up_the_commands_that_may_have_been_applied_and_waits_for_a_running_one():
+    target, released = Target(), asyncio.Event()
+    target.failure = lambda record: TimeoutError()
+    async with delivering_to(target) as cluster, cluster.client() as client:
+        await fill(log := client.log(Moved), 6)
+        await pass_time(1)
+        await cluster.restart(await cluster.leader(), hand_over=False)
+        target.delay = released.wait
+        await pass_time(10)
+        await client.pause("target")
+        with pytest.raises(WrongState, match="still running"):
+            await log.rebuild_delivery("target")
+        released.set()
+        await cluster.restart(await cluster.leader())
+        assert await log.rebuild_delivery("target") == 6
+        target.failure = lambda record: None
+        await client.resume("target")
+        await pass_time(5)
+        assert (target.offsets, await findings_in(cluster)) == ([1, 2, 3, 4, 5, 6], {})
 
 
 @simulated
