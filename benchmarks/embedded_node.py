@@ -199,9 +199,37 @@ async def serve_effects(way: str, settings: NodeSettings, target: Path) -> None:
         await obey(node, written, write=propose if machine else submit)
 
 
+async def serve_delivery(settings: NodeSettings, target: Path) -> None:
+    from fencepost import Log, Record
+
+    outbox, schema = Outbox(), "CREATE TABLE IF NOT EXISTS notes (text)"
+    outbox.sqlite("notes", target, schema=schema, effects={"add": "INSERT INTO notes VALUES (:data.text)"})
+    outbox.deliver(outbox.declare("add", resource="notes", payload=Record[Note]))
+
+    def write() -> Awaitable[int]:
+        return log.append(Note(VALUE.decode()), stream=f"account-{random.randrange(STREAMS)}")
+
+    def written(*view: sqlite3.Connection, query: str = "SELECT count(*) FROM notes") -> int:
+        with closing(sqlite3.connect(target)) as db:
+            return int(db.execute(query).fetchone()[0] or 0)
+
+    async def delivered() -> None:
+        last = (await log.info()).last
+        while written(query="SELECT max(rowid) FROM notes") < last:  # noqa: ASYNC110 - as a reader of the table would
+            await asyncio.sleep(0.005)
+
+    async with Node(settings, log := Log(f"{settings.data_dir}.db", Note), outbox=outbox) as node:
+        await obey(node, written, delivered, write=write)
+
+
 async def obey(
-    node: Node[Any, Any], written: Callable[..., object], **operations: Callable[[], Awaitable[Any]]
+    node: Node[Any, Any],
+    written: Callable[..., object],
+    finish: Callable[[], Awaitable[None]] | None = None,
+    **operations: Callable[[], Awaitable[Any]],
 ) -> None:
+    """The time of ``finish``, which follows the callers' last operations, counts too."""
+
     async def caller(operation: str, end: float) -> int:
         count, call = 0, operations[operation]
         while not count or time.perf_counter() < end:
@@ -219,6 +247,8 @@ async def obey(
             case [operation, callers, seconds]:
                 began = time.perf_counter()
                 counts = await asyncio.gather(*(caller(operation, began + seconds) for _ in range(callers)))
+                if finish is not None:
+                    await finish()
                 answer = sum(counts), time.perf_counter() - began
         print(json.dumps(answer), flush=True)
 
@@ -291,6 +321,8 @@ def main() -> None:
         asyncio.run(serve_shop(system.split("-")[1:], settings))
     elif system.startswith("log"):
         asyncio.run(serve_log(system.split("-")[1:], settings))
+    elif system == "effect-delivery":
+        asyncio.run(serve_delivery(settings, Path(folder, "notes.db")))
     elif system.startswith("effect-"):
         asyncio.run(serve_effects(system.removeprefix("effect-"), settings, Path(folder, "notes.db")))
     else:

@@ -5,8 +5,9 @@
 Three processes run on loopback, and the callers are inside one of them. The effect inserts 200 bytes at a fenced SQLite
 resource, and each caller waits for its result. One contender calls ``outbox.submit``. The others propose to a machine,
 in memory or in SQLite, that records the change and enqueues the command. Commands have their default ids, and proposals
-have none. Afterwards, the resource and each machine must hold every acknowledged write. Ratios are taken within each
-round.
+have none. For "delivery", the callers append to 100,000 streams of a ``Log`` without waiting for the effect, and the
+time runs until the last record is in the resource. Afterwards, the resource and each machine must hold every
+acknowledged write. Ratios are taken within each round.
 """
 
 import argparse
@@ -23,7 +24,8 @@ async def run(callers: int, seconds: float, rounds: int, beside: Path | None = N
     contenders = {
         (way, version): partial(measure_library, f"effect-{way}", ["write"], callers, seconds, version)
         for version in dict.fromkeys((None, beside))
-        for way in ("memory", "submit", "sqlite")
+        for way in ("memory", "submit", "sqlite", "delivery")
+        if version is None or way != "delivery"
     }
     samples = await alternate(contenders, rounds)
     print(f"{machine()}\nthree nodes, {callers} callers, effects a second")

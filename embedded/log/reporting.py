@@ -72,16 +72,18 @@ def findings_of(site: Deliveries) -> Iterator[Finding]:
         for name, each in positions.cursors.copy().items()
         if each.lost or (each.offset < first - 1 and not each.stream) or 0 < each.incarnation < incarnation
     ]
-    for name, cursor in sorted(suspects)[:CURSORS_REPORTED]:
+    for number, (name, cursor) in enumerate(sorted(suspects)[:CURSORS_REPORTED], 1):
+        others = len(suspects) - number if number == CURSORS_REPORTED else 0
+        more = f"; {others:,} more such" if others else ""
         found, delete = partial(Finding, "cursor", name, Severity.ATTENTION), suggested("cursor delete", name)
         if cursor.restored:
             message = "its consumer waits, because it may have handled records that a restore has lost"
             remedy = f"undo their effects, and run:  {suggested('cursor confirm', name)}"
-            yield found("restored", message, remedy)
+            yield found("restored", message + more, remedy)
         else:
             message = f"{cursor.lost:,} unread record{'s were' if cursor.lost > 1 else ' was'} truncated"
             remedy = f"to go on without them:  {suggested('cursor set', name)} {first - 1}; if it is unused:  {delete}"
-            yield found("lost-records", message, remedy)
+            yield found("lost-records", message + more, remedy)
 
 
 def _full(site: Deliveries, positions: Positions, nodes: list[str]) -> Finding:

@@ -501,6 +501,8 @@ LIMITS = {
         ("api.handlers.records:FOLLOWERS_MAX", "Followers in clients", "TOO_MANY_FOLLOWERS"),
         ("api.handlers.records:CALLS_MAX", "Other calls of clients that wait on a node", "BUSY"),
         ("api.handlers.records:APPENDING_BYTES_MAX", "Records of those calls", "BUSY"),
+        ("embedded.log.delivering:READ_AHEAD", "Open commands of a delivery, 4 KiB each", "Its records wait"),
+        ("embedded.log.reporting:CURSORS_SHOWN", "Cursors in a status and in metrics", "Those that lag least go"),
         ("embedded.log.tables:STEP_RECORDS", "Records in one step of a truncation", "The next step"),
         ("embedded.log.tables:STEP_BYTES", "Size with which such a step ends", "The next step"),
     ],

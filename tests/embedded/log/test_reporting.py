@@ -45,3 +45,7 @@ async def test_of_too_many_cursors_the_status_has_those_that_lag_most(monkeypatc
         await log.delete_cursor("b")
         shown = (await status_of(cluster)).log
         assert (list(shown.cursors), shown.cursor_count) == (["c", "d"], 3)
+        monkeypatch.setattr(reporting, "CURSORS_REPORTED", 1)
+        await log.truncate(before=5)
+        [finding] = (await findings_in(cluster)).values()
+        assert (finding.name, finding.message) == ("c", "1 unread record was truncated; 1 more such")
