@@ -196,7 +196,7 @@ cursor = FencepostGroup(
 
 delivery = FencepostGroup(
     "delivery",
-    help="See and repair the deliveries, which turn the records of a Log into commands.",
+    help="See and repair the deliveries of a Log's records.",
     examples=("fencepost delivery list", "fencepost delivery confirm balances"),
     lazy={
         "list": ("records.deliveries:list_deliveries", "List the deliveries and their lag."),

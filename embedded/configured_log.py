@@ -15,10 +15,9 @@ def machine_of[M](configuration: NodeConfiguration, given: M | None) -> M | Log[
     path = settings.path_in(configuration.node.data_dir)
     if given is not None:
         # If either were ignored, the node would lose its limits, or begin again with another file.
-        own = f", and pass its limits to Log({str(path)!r}, ...)" if isinstance(given, Log) else ""
         raise ConfigurationError(
             f"{configuration.source} has [log], but the program passes a machine too, and a node can run only one",
-            next_step=f"pass no machine; or remove [log] from the file{own}",
+            next_step=f"pass no machine, or remove [log]; to keep its records, pass Log({str(path)!r}, ...)",
         )
     max_age_s = None if settings.max_age_ns is None else settings.max_age_ns / SECOND
     return Log(path, max_age=max_age_s, max_bytes=settings.max_bytes)

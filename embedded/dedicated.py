@@ -14,9 +14,8 @@ from .node import Node
 async def start_with_log(
     configuration: NodeConfiguration, extensions: Extensions, patience: Patience, stack: AsyncExitStack
 ) -> Server:
-    """The ``Start`` that ``run_node`` needs for such a node."""
+    """The ``Launch`` that ``run_node`` needs for such a node."""
     node = Node(cast("Any", configuration))  # A loaded configuration is not among the public types of settings.
-    node._before_start = lambda running: settle_process()
     stack.push_async_callback(node.close, hand_over=False)
-    await node._start(node._added_to(extensions), patience)
+    await node._start(node._added_to(extensions), patience, lambda running: settle_process())
     return node._started.server

@@ -219,7 +219,7 @@ class Node[C, R]:
             self._use = acquire(self._user_machine)
         is_in_vain = is_in_use_here(self._configuration.node.data_dir)
         try:
-            await self._start(extensions, Patience(0 if is_in_vain else self._start_wait_s))
+            await self._start(extensions, Patience(0 if is_in_vain else self._start_wait_s), self._before_start)
         except BaseException:
             await self.close(hand_over=False)
             raise
@@ -236,8 +236,8 @@ class Node[C, R]:
         )
         return extensions if self._outbox is None else self._outbox._add_to(extensions, self._configuration)
 
-    async def _start(self, extensions: Extensions, patience: Patience) -> None:
-        """The caller must close the node, also if this fails."""
+    async def _start(self, extensions: Extensions, patience: Patience, loaded: Callable[[RunningNode], None]) -> None:
+        """Call ``loaded`` once the log is read. The caller must close the node, also if this fails."""
         configuration, outbox = self._configuration, self._outbox
         self._owner_loop, self._patience = OwnerLoop(), patience
         in_memory = self._host if isinstance(self._host, MemoryHost) else None
@@ -251,7 +251,7 @@ class Node[C, R]:
             decode = untyped_result if outbox is None else outbox._decode_result
             make = partial(RunningNode.open, configuration, extensions, self._host, TIMEOUT_S, decode)
             running = self._running_node = await patience.retry(make, secrets_of=configuration)
-            self._before_start(running)
+            loaded(running)
             if in_memory and self._use:
                 await self._guard_replay(running.server, in_memory, self._use, make_runner)
             if self._log is not None and self._host is not None:

@@ -23,14 +23,14 @@ from .logs import set_log_level
 from .starting import Patience
 from .systemd import Notifier
 
-type Start = Callable[[NodeConfiguration, Extensions, Patience, AsyncExitStack], Awaitable[Server]]
+type Launch = Callable[[NodeConfiguration, Extensions, Patience, AsyncExitStack], Awaitable[Server]]
 """Loads a node, calls :func:`settle_process`, and starts the node. The stack must close it, also after a failure."""
 
 
 async def start_server(
     configuration: NodeConfiguration, extensions: Extensions, patience: Patience, stack: AsyncExitStack
 ) -> Server:
-    """The :data:`Start` of a node without a state machine."""
+    """The :data:`Launch` of a node without a state machine."""
     node = await patience.retry(partial(Server, configuration, extensions=extensions), secrets_of=configuration)
     stack.push_async_callback(node.close)
     # Tune the garbage collector before serving. That takes a second with a million commands in memory.
@@ -41,7 +41,7 @@ async def start_server(
 
 async def run_node(
     configuration: NodeConfiguration,
-    start: Start = start_server,
+    launch: Launch = start_server,
     *,
     companion: Callable[[], Coroutine[Any, Any, None]] | None = None,
     start_wait_s: float | None = 0.0,
@@ -69,7 +69,7 @@ async def run_node(
     async with AsyncExitStack() as stack:
         systemd = stack.enter_context(closing(Notifier(os.environ)))
         try:
-            node = await start(configuration, extensions, patience, stack)
+            node = await launch(configuration, extensions, patience, stack)
         except FencepostError:
             if stop.is_set():
                 return 0

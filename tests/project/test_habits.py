@@ -37,7 +37,7 @@ application/database/watch.py::hold: self._driver
 embedded/replay_guard.py::_reset: self._adapter.intercept
 machines/sqlite/writer.py::migrate: self._before
 server/http/routes.py::when_lost: self.scope[CONNECTION].on_lost
-server/http/prepared.py::__call__: self._connection.on_lost
+server/http/prepared.py::_begin: self._connection.on_lost
 server/http/prepared.py::_answered: connection.on_lost
 storage/backup/files.py::verified_backup: volume.read
 storage/snapshots/volumes.py::attach: volume.read
@@ -54,8 +54,8 @@ QUESTIONS_OF_KIND = """
 machines/applying/builds.py::build_of: isinstance(machine, Engine)
 machines/applying/program.py::__init__: isinstance(machine, Engine)
 machines/machine_codecs.py::codecs_of: getattr(machine, '_annotated_apply')
-embedded/node.py::__aenter__: in_memory
-embedded/node.py::__aenter__: isinstance(self._host, MemoryHost)
+embedded/node.py::_start: in_memory
+embedded/node.py::_start: isinstance(self._host, MemoryHost)
 embedded/node.py::__init__: isinstance(machine, DiskStateMachine)
 embedded/node.py::__init__: isinstance(machine, Log)
 machines/protocols.py::takes_context: isinstance(machine, DiskStateMachine)

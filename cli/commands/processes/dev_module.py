@@ -6,6 +6,7 @@ import signal
 import sys
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
 
@@ -91,6 +92,7 @@ def run_child(
     from ....application.worker.serving import load_outbox
     from ....embedded.log.log import Log
     from ....embedded.node import Node
+    from ....embedded.single import SingleNode
 
     parent = os.getppid()
     session.log_to_stderr("warning", server=True)
@@ -101,11 +103,11 @@ def run_child(
         session.render.error(error)
         return _BROKEN_CODE
     data_dir = os.environ.pop(CHILD_VARIABLE)
-    single = Node.single(data_dir, outbox=outbox, address=address, create_tables=True)
-    single._new = new_identity(kept=kept)
     records = Path(data_dir, RECORDS_FILE)
-    if has_log := bool(log or outbox._deliveries or records.exists()):  # A node that has had a log cannot do without.
-        single._make = lambda settings, **options: Node(settings, Log(records), **options)
+    has_log = bool(log or outbox._deliveries or records.exists())  # A node that has had a log cannot do without.
+    make = partial(Node, machine=Log(records) if has_log else None)
+    single = SingleNode(make, Path(data_dir), outbox, address, http=True, create=True)
+    single._new = new_identity(kept=kept)
 
     async def run() -> int:
         stop = _stop_signal()
