@@ -1,10 +1,11 @@
-"""Single submissions over HTTP beside puts through etcd's JSON gateway, in one run.
+"""Single submissions and appends over HTTP beside puts through etcd's JSON gateway, in one run.
 
-    python -m benchmarks.http [--rounds 3] [--requests 20000] [--connections 64]
+    python -m benchmarks.http [--rounds 3] [--requests 20000] [--connections 64] [--only commands|appends|stream ...]
 
 Three fresh processes of each system, every write synced, values of 200 bytes, `h2load --h1` against the leader.
 Each submission is a new command and is answered once committed. The leader meanwhile executes them on SQLite,
-where they are counted afterwards.
+where they are counted afterwards. Each append has one record, and they are counted too. h2load cannot vary a header,
+so the node generates all ids. In the row "appends" it needs one for each batch, and in "stream" one for each record.
 """
 
 import argparse
@@ -27,6 +28,8 @@ from benchmarks.rounds import alternate, machine
 from fencepost.jepsen.rigs.nodes import LocalCluster
 from fencepost.testing.cluster.local import free_peer_addresses
 
+VALUE = {"account": "a" * (VALUE_BYTES - len('{"account":"","cents":1}')), "cents": 1}
+
 
 def h2load(folder: Path, url: str, body: Any, requests: int, connections: int) -> float:
     """Requests per second. Every response must be a success."""
@@ -39,17 +42,29 @@ def h2load(folder: Path, url: str, body: Any, requests: int, connections: int) -
     return float(rate[1])
 
 
-async def measure_fencepost(folder: Path, requests: int, connections: int) -> float:
+async def start(cluster: LocalCluster) -> str:
+    """Start the nodes with HTTP ports, and return the URL of the leader's API."""
+    addresses = free_peer_addresses(cluster.nodes)
+    for node, address in addresses.items():
+        file = cluster.folder / f"{node}.toml"
+        file.write_text(file.read_text().replace("[node]\n", f'[node]\nhttp = "{address}"\n'))
+    cluster.start()
+    return f"http://{addresses[(await cluster.ready())['node_id']]}/v1"
+
+
+async def measure_appends(stream: str | None, folder: Path, requests: int, connections: int) -> float:
+    async with LocalCluster(folder, definitions="[log]\n") as cluster, cluster.client() as client:
+        url, body = f"{await start(cluster)}/records", {"data": VALUE, "stream": stream}
+        rate = await asyncio.to_thread(h2load, folder, url, body, requests, connections)
+        if (records := (await client.log().info()).last) != requests:
+            raise RuntimeError(f"the log has {records} of {requests} records")
+        return rate
+
+
+async def measure_commands(folder: Path, requests: int, connections: int) -> float:
     async with LocalCluster(folder, definitions=LEDGER) as cluster:
-        addresses = free_peer_addresses(cluster.nodes)
-        for node, address in addresses.items():
-            file = folder / f"{node}.toml"
-            file.write_text(file.read_text().replace("[node]\n", f'[node]\nhttp = "{address}"\n'))
-        cluster.start()
-        # h2load cannot vary a header, so the node generates the ids.
-        url = f"http://{addresses[(await cluster.ready())['node_id']]}/v1/commands?generate_id=true"
-        payload = {"account": "a" * (VALUE_BYTES - len('{"account":"","cents":1}')), "cents": 1}
-        body = {"resource": "ledger", "effect": "credit", "payload": payload}
+        url = f"{await start(cluster)}/commands?generate_id=true"
+        body = {"resource": "ledger", "effect": "credit", "payload": VALUE}
         rate = await asyncio.to_thread(h2load, folder, url, body, requests, connections)
         await count_rows(cluster, requests)
         return rate
@@ -70,11 +85,19 @@ async def measure_etcd(folder: Path, requests: int, connections: int) -> float:
     return await asyncio.to_thread(measure)
 
 
+ROWS = {
+    "commands": measure_commands,
+    "appends": partial(measure_appends, None),
+    "stream": partial(measure_appends, "account"),
+}
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--requests", type=int, default=20_000)
     parser.add_argument("--connections", type=int, default=64)
+    parser.add_argument("--only", nargs="+", choices=ROWS, default=list(ROWS))
     arguments = parser.parse_args()
     if etcd.missing():
         print("HTTP is not measured. To have it:  " + "  &&  ".join(etcd.missing()))
@@ -87,13 +110,14 @@ def main() -> None:
         return rate, sum(os.times()[2:4]) - before
 
     print(machine())
-    contenders = {"fencepost": partial(run, measure_fencepost), "etcd": partial(run, measure_etcd)}
+    contenders = {row: partial(run, ROWS[row]) for row in arguments.only} | {"etcd": partial(run, measure_etcd)}
     medians = {}
     for name, results in asyncio.run(alternate(contenders, arguments.rounds)).items():
         medians[name], processor_s = map(statistics.median, zip(*results, strict=True))
         rates = " ".join(f"{rate:,.0f}" for rate, _ in results)
         print(f"{name:<10} {medians[name]:>7,.0f}/s  ({rates})  {processor_s:.1f} s of CPU including start-up")
-    print(f"{medians['fencepost'] / medians['etcd']:.2f} x etcd at {arguments.connections} connections")
+    for row in arguments.only:
+        print(f"{row:<10} {medians[row] / medians['etcd']:.2f} x etcd at {arguments.connections} connections")
 
 
 if __name__ == "__main__":

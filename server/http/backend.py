@@ -37,6 +37,7 @@ from ...raft.reports import Consistency
 from ...transport.wire.codec import ErrorBody, error_of
 from ..config.configured_node import ConfiguredNode
 from .followers import Followers
+from .gathering import Gathering
 from .pacing import Pacer
 from .watching import Watchers
 
@@ -64,6 +65,7 @@ class Backend:
         self.in_flight: dict[str, tuple[Session, Command]] = {}
         self.watchers = Watchers(node.changes)
         self.followers = Followers(node)
+        self.appends = Gathering()
         self.requests = 0
         self.responses: Counter[int] = Counter()
         self._crowded = False
@@ -119,7 +121,8 @@ class Backend:
     def sender(self, session: Session) -> Sender:
         """Sends a caller's requests to the log. Its appends share proposals, from any number of HTTP connections."""
         key = session.principal, session.host
-        sender = self._senders[key] = self._senders.pop(key, None) or Sender(session.ask_of_log, TIMEOUT_S)
+        sender = self._senders.pop(key) if key in self._senders else Sender(session.ask_of_log, TIMEOUT_S)
+        self._senders[key] = sender
         if len(self._senders) > _SENDERS_MAX:
             del self._senders[next(iter(self._senders))]  # It still finishes the appends that it has.
         return sender

@@ -1,5 +1,6 @@
 """The places of the callers that follow the log. They have a limit of their own, because they never leave."""
 
+import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
@@ -11,6 +12,12 @@ from .pacing import Pacer
 
 FOLLOWERS_MAX = 256
 """The port admits this many further connections, so followers take no place of another request or a health probe."""
+READS_PER_S = 400
+"""The most reads of all followers together. A follower that has waited for its turn gets a longer page.
+
+Each append would otherwise cost one read for each follower, and leave no time for the writers.
+"""
+_BURST_S = 0.1
 
 
 class Followers(LoopObserver):
@@ -19,6 +26,7 @@ class Followers(LoopObserver):
     def __init__(self, node: ConfiguredNode) -> None:
         self._node = node
         self._ends: set[Callable[[], None]] = set()
+        self._next_read_at = 0.0
         self.encoding = Pacer(0.25)
         """Followers that catch up wait here for each other, and no other request waits for them."""
         node.loop.observe(self)
@@ -41,6 +49,13 @@ class Followers(LoopObserver):
         finally:
             unwatch()
             self._ends.remove(end)
+
+    async def turn(self) -> None:
+        """Wait until a follower may read again."""
+        now = self._node.loop.event_loop.time()
+        self._next_read_at = max(self._next_read_at, now - _BURST_S) + 1 / READS_PER_S
+        if self._next_read_at > now:
+            await asyncio.sleep(self._next_read_at - now)
 
     def stopped(self) -> None:
         for end in self._ends:

@@ -95,13 +95,17 @@ class PreparedAppend:
         if self._backend.full:
             return False
         self._backend.requests += 1
+        self._backend.appends.add(self._begin)
+        return True
+
+    def _begin(self) -> None:
         ended = self._appending.begin(self._sender, self._timeout_s)
         ended.add_done_callback(self._ended)
         self._connection.on_lost = ended.cancel
-        return True
 
     def _ended(self, ended: asyncio.Future[Appended]) -> None:
         self._backend.requests -= 1
+        self._backend.appends.in_progress -= 1
         if ended.cancelled():
             self._connection.abort()
             return

@@ -4,10 +4,12 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from ....api.method import Empty
+from ....api.method import TIMEOUT_S, Empty
+from ....api.records import SaveCursor
 from ....base.errors import CommandInvalid, NotFound
 from ....base.replies import Int64
-from ....client.log.reading import Record
+from ....client.log.client import _name
+from ....client.log.saving import save_cursor as save
 from ..commands import Name
 from ..routes import ApiRequest, Input, Route
 from .pages import Number, Position, PositionText
@@ -39,11 +41,10 @@ async def save_cursor(call: ApiRequest) -> CursorOffset:
     given = await call.parameters()
     if (given["position"] is None) == (given["offset"] is None):
         raise CommandInvalid('a cursor needs either "position" or "offset"', next_step="send a record's position")
-    handled = given["offset"]
-    if handled is None:
-        position = Position.parse(given["position"])
-        handled = Record(position.offset, position.time_ns, None)
-    return CursorOffset(await log_of(call).save_cursor(given["name"], handled, rewind=given["rewind"]))
+    offset, _, time_ns = Position.parse(given["position"]) if given["position"] else (given["offset"], 0, 0)
+    request = SaveCursor(_name("cursor", given["name"]), offset, time_ns, given["rewind"])
+    request.stream = _name("stream", given["stream"]) if given["stream"] else ""
+    return CursorOffset(await save(call.backend.sender(call.session), request, TIMEOUT_S))
 
 
 @of_log

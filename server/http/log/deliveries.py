@@ -4,16 +4,16 @@ import secrets
 
 from ....api import deliveries as api
 from ..routes import ApiRequest, Input, Route
-from .pages import Start
+from .pages import Ordinal
 from .problems import of_log
 
 
 class Rebuild(Input, frozen=True):
-    start: Start = 1
+    start: Ordinal = 1
 
 
 class Skip(Input, frozen=True):
-    offset: Start
+    offset: Ordinal
 
 
 @of_log

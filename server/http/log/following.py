@@ -4,6 +4,7 @@ import asyncio
 from contextlib import suppress
 from typing import Any
 
+from msgspec import UNSET
 from starlette.types import Receive, Scope, Send
 
 from ....api.method import Timed
@@ -31,69 +32,67 @@ class Following:
     def __init__(self, call: ApiRequest) -> None:
         query: RecordQuery = call.query
         self._call, self._form = call, form_of(call) if query.format == "json" else None
-        self._resumes_after = call.headers.get(b"last-event-id", b"").decode("latin-1")
-        request, previous_ns = request_of(query, self._resumes_after)
-        if query.limit or query.backwards or query.consistency == "stale" or isinstance(query.end, int):
+        last_event = call.headers.get(b"last-event-id", b"").decode("latin-1")
+        request, previous_ns = request_of(query, last_event)
+        if query.limit or query.backwards or query.consistency == "stale" or query.end is not UNSET:
             raise CommandInvalid(
                 "following takes no end, limit, backwards or consistency=stale",
                 next_step="leave that out, or read pages without Accept: text/event-stream",
             )
-        self._cursor = request.cursor
+        self._cursor, self._is_resumed = request.cursor, bool(last_event)
         self._tail = Tail(Sender(self._ask, READ_TIMEOUT_S), request, READ_TIMEOUT_S, previous_ns, {})
         self._now = asyncio.get_running_loop().time
         self._sent_at = self._progressed_at = self._now()
-        self._was_admitted = self._has_answer = self._has_begun = self._is_torn = False
+        self._has_answer = self._has_begun = self._is_torn = False
         self._send: Send
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        self._send = send
+        self._send, ended = send, asyncio.Event()
+        self._call.when_lost(ended.set)
         try:
-            await self._follow(receive)
+            with self._call.backend.followers.place(self._call.session.principal, ended.set):
+                try:
+                    await self._follow(receive, ended)
+                except FencepostError as error:
+                    # EventSource gives up for good on any status but 200. A reader that resumes must get that only if
+                    # another try cannot help.
+                    if not (self._has_begun or (self._is_resumed and error.outcome is not Outcome.REFUSED)):
+                        raise
+                    await self._end_with(error)
         except FencepostError as error:
-            problem = log_problem(error, cursor=self._cursor)
-            # EventSource gives up for good on any status but 200. A reader that resumes must get that only if another
-            # try cannot help.
-            if not (self._has_begun or (self._resumes_after and self._may_pass(error))):
-                await problem(scope, receive, send)
-                return
-            # After half an event, the reader could not parse this one. It learns the cause when it connects again.
-            farewell = b"" if self._is_torn else b"event: problem\ndata: " + problem.body + b"\n"
-        else:
-            farewell = b""
+            await log_problem(error, cursor=self._cursor)(scope, receive, send)
+
+    async def _follow(self, receive: Receive, ended: asyncio.Event) -> None:
+        """Send records until the reader has gone. Raises the reason for any other end."""
+        tasks = [asyncio.create_task(each) for each in (self._pump(), _disconnected(receive), ended.wait())]
+        try:
+            done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            for task in tasks:
+                task.cancel()
+            await asyncio.wait(tasks)
+        for task in done:
+            task.result()
+        self._call.backend.node.require_running()
+        self._call.backend.node.gate.require_valid(self._call.session.principal)
+
+    async def _end_with(self, error: FencepostError) -> None:
         with suppress(TimeoutError):
             async with asyncio.timeout(_FAREWELL_S):
-                await self._write(farewell)
-                await send({"type": "http.response.body", "body": b""})
-
-    def _may_pass(self, error: FencepostError) -> bool:
-        return self._was_admitted and error.outcome is not Outcome.REFUSED
-
-    async def _follow(self, receive: Receive) -> None:
-        """Send records until the reader has gone. Raises the reason for any other end."""
-        node, principal, ended = self._call.backend.node, self._call.session.principal, asyncio.Event()
-        with self._call.backend.followers.place(principal, ended.set):
-            self._was_admitted = True
-            self._call.when_lost(ended.set)
-            tasks = [asyncio.create_task(each) for each in (self._pump(), _disconnected(receive), ended.wait())]
-            try:
-                done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-            finally:
-                for task in tasks:
-                    task.cancel()
-                await asyncio.wait(tasks)
-            for task in done:
-                task.result()
-            node.require_running()
-            node.gate.require_valid(principal)
+                # After half an event, the reader could not parse this one. It learns the cause when it resumes.
+                if not self._is_torn:
+                    await self._write(b"event: problem\ndata: %s\n" % log_problem(error, cursor=self._cursor).body)
+                await self._send({"type": "http.response.body", "body": b""})
 
     async def _pump(self) -> None:
         while True:
             await self._write(await self._next_events())
-            self._progressed_at = self._now()  # The wait for a slow reader is no outage.
+            await self._call.backend.followers.turn()
+            self._progressed_at = self._now()  # The wait for a slow reader or a turn is no outage.
 
     async def _next_events(self) -> bytes:
         records = await as_json(await self._tail.next_page(), self._form, self._call.backend.followers.encoding)
-        self._cursor = ""
+        self._cursor = ""  # The reader is now ahead of its cursor, so no remedy concerns that.
         return b"".join([b"id: %s\ndata: %s\n\n" % (position.encode(), text) for position, text in records])
 
     async def _ask(self, request: Timed[Any], timeout_s: float) -> Any:

@@ -19,10 +19,12 @@ from ..pacing import INLINE_BYTES, ON_LOOP_BYTES, Pacer
 from ..routes import encode
 
 _POSITION = re.compile(r"^([1-9][0-9]{0,17})-([0-9]{1,18})-([0-9a-f]{1,16})$")
+_RECORD_BYTES = 100
+"""Encoding a record's other fields takes as long as this much data."""
 
 PositionText = Annotated[str, Meta(pattern=_POSITION.pattern, description="A record's `position`.")]
 Number = Annotated[int, Meta(ge=0, le=OFFSET_MAX, extra_json_schema={"format": "int64"})]
-Start = Annotated[int, Meta(ge=1, le=OFFSET_MAX, extra_json_schema={"format": "int64"})]
+Ordinal = Annotated[int, Meta(ge=1, le=OFFSET_MAX, extra_json_schema={"format": "int64"})]
 
 
 class Position(NamedTuple):
@@ -41,9 +43,9 @@ class Position(NamedTuple):
 
 class RecordQuery(ReadQuery, frozen=True):
     stream: Annotated[Name, Meta(description="Only this stream. `start` and `end` are then versions.")] | None = None
-    start: Annotated[Start, Meta(description="The first offset. It takes the place of `cursor`.")] | UnsetType = UNSET
+    start: Annotated[Ordinal, Meta(description="The first offset. It takes the place of `cursor`.")] | UnsetType = UNSET
     end: Annotated[Number, Meta(description="The last offset.")] | UnsetType = UNSET
-    after: Annotated[PositionText, Meta(title="Begin after this record, and notice a restore.")] | None = None
+    after: Annotated[PositionText, Meta(description="Begin after this record, and notice a restore.")] | None = None
     cursor: Annotated[Name, Meta(description="Begin after the record that this cursor has saved.")] | None = None
     since: Annotated[QueryTime, Meta(description="Appended at this time or later.")] | None = None
     limit: Annotated[int, Meta(ge=1, le=PAGE_RECORDS, description="Default: 100.")] | UnsetType = UNSET
@@ -88,8 +90,15 @@ def request_of(query: RecordQuery, resumes_after: str = "") -> tuple[ReadRecords
 
 async def as_json(page: list[StoredRecord], form: JsonForm | None, pacer: Pacer) -> list[tuple[str, bytes]]:
     """Each record's position, and the record as JSON on one line. Without a ``form``, all data is given as base64."""
-    size, work = sum(len(each.data) + 100 for each in page), partial(_as_json, page, form)
-    return work() if size <= INLINE_BYTES else await pacer.run(work, on_thread=size > ON_LOOP_BYTES)
+    found, start, size = list[tuple[str, bytes]](), 0, 0
+    for end, each in enumerate(page, 1):
+        size += len(each.data) + _RECORD_BYTES
+        # A thread slows the node's loop more than a short part does, so only a large record gets one.
+        if size > ON_LOOP_BYTES // 2 or end == len(page):
+            work = partial(_as_json, page[start:end], form)
+            found += work() if size <= INLINE_BYTES else await pacer.run(work, on_thread=size > ON_LOOP_BYTES)
+            start, size = end, 0
+    return found
 
 
 def _as_json(page: list[StoredRecord], form: JsonForm | None) -> list[tuple[str, bytes]]:

@@ -42,10 +42,10 @@ def log_problem(error: FencepostError, *, cursor: str = "") -> HttpAnswer:
             return error_answer(error, last=error.last, **({"stream": error.stream} if error.stream else {}))
         case RecordsTruncated():
             saving = f", and then {route}/save with the first record's position" if cursor else ""
-            error.next_step = f"to do without the deleted records, read with start={error.first}{saving}"
+            error.next_step = f"to do without the deleted records, begin anew with start={error.first}{saving}"
             return error_answer(error, first=error.first)
         case LogRewound():
-            if cursor and error.message.startswith("cursor "):
+            if cursor and error.message.startswith("cursor "):  # Only a restored cursor is helped by confirming it.
                 error.next_step = f"undo what the lost records have caused, and then {route}/confirm"
             else:
                 error.next_step = "undo what the lost records have caused, and read again from an earlier position"

@@ -151,6 +151,17 @@ async def test_schemathesis_finds_no_difference_from_the_openapi_document(cluste
     run(cluster.folder, "schemathesis", "run", url, *headers, *options)
 
 
+async def test_schemathesis_finds_no_difference_in_the_routes_of_a_log(tmp_path):
+    async with HttpCluster(tmp_path, nodes=["n1"], definitions="[log]\n") as cluster, cluster.http("n1") as http:
+        cluster.start()
+        await cluster.ready()
+        await http.post("/v1/records", json={"records": [{"data": {"a": 1}}, {"base64": "/w=="}], "stream": "0"})
+        (tmp_path / "schemathesis.toml").write_text(SCHEMATHESIS)
+        paths = "--include-path-regex=^/v1/(log|records|cursors|deliveries)"
+        options = ("-H", "Accept: application/json", "--seed=1", "--max-examples=20", "--phases=coverage,fuzzing")
+        run(tmp_path, "schemathesis", "run", cluster.url("n1") + "/openapi.json", paths, *options)
+
+
 def flood_requests(token):
     """Return the request that each type of flooding connection sends repeatedly, without waiting for responses."""
     known = f"Authorization: Bearer {token}\r\nContent-Type: application/"
