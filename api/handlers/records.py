@@ -113,8 +113,8 @@ class RecordCalls(LoopObserver):
             require_leader(self._loop, self._leader_address)
         if self._answer is None:
             raise NotFound(
-                "this cluster has no records, because its state machine is not a Log",
-                next_step="check the endpoints, or start the nodes with Node(settings, Log(path))",
+                "this node has no records, because its state machine is not a Log",
+                next_step="check the endpoints, or give every node [log] in its file, or a Log in your program",
             )
         if follows := isinstance(request, ReadRecords) and request.wait_s > 0:
             if self._followers >= FOLLOWERS_MAX:

@@ -38,7 +38,8 @@ class NoApplication(PlainLog):
 def _missing(what: str) -> StateMachineMissing:
     return StateMachineMissing(
         f"{what} an application's state machine, which this node does not have",
-        next_step="run this node in the application's own program, as Node(settings, machine); its data is unharmed",
+        next_step="run this node in the application's own program, as Node(settings, machine), or add [log] to its "
+        "file if the others have it; its data is unharmed",
     )
 
 

@@ -104,7 +104,8 @@ def of_reports(nodes: Sequence[NodeFacts], clocks: Clocks | None) -> Iterator[Fi
         yield from _of_node(node)
         if node.has_machine is False and any(each.has_machine for each in nodes):
             message = f"the application's state machine is missing on {node.node}, which its first proposal will stop"
-            yield Finding("node", node.node, Severity.NOTICE, "machine-missing", message, "run the application there")
+            remedy = "run the application there, or add [log] to its file"
+            yield Finding("node", node.node, Severity.NOTICE, "machine-missing", message, remedy)
     for name, skew_s in ((name, clocks.skew_s[name]) for name in clocks.skewed) if clocks else ():
         message = f"clock skew: {name} is {span_text(skew_s)} {'ahead of' if skew_s > 0 else 'behind'} the majority"
         yield Finding("node", name, Severity.NOTICE, "clock-skew", message, "check its time synchronisation")

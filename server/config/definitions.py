@@ -148,7 +148,7 @@ def check_definitions(configuration: NodeConfiguration, *, strict: bool = False)
     """Return the problems and the warnings. With ``strict``, warnings that make a resource unusable are problems."""
     found, problems = examine(configuration), _unknown_targets(configuration, Extensions())
     if configuration.log is None and configuration.node.id != NO_NODE:
-        problems += _without_log(configuration)
+        (problems if strict else found.warnings).extend(_without_log(configuration))  # A program may bring the log.
     return problems + (found.errors if strict else found.problems), found.warnings
 
 
