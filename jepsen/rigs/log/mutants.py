@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 
 from ....client.log import reading, sending
-from ....embedded.log import delivery_rows, ids, queries, state, streams, tables
+from ....embedded.log import delivery_rows, ids, open_commands, queries, state, streams, tables
 from ....embedded.log.delivering import Deliverer
 from ....embedded.log.log import Log
 from ....outbox.state import delivery_ids
@@ -45,7 +45,7 @@ MUTANTS = (
     _in_deliveries("a prefix is ignored", Deliverer._convert, "startswith(settings.prefix)", 'startswith("")'),
     _in_deliveries("a rebuild has no new ids", delivery_ids.id_parts, "if round_ else", "if False else"),
     _in_deliveries(
-        "a rebuild leaves the earlier commands", Deliverer._begin_round, "if row.round else", "if False else"
+        "a rebuild leaves the earlier commands", open_commands.end_earlier_rounds, "if row.round else", "if False else"
     ),
     _in_deliveries("a restored delivery does not wait", Deliverer._step, "row.incarnation < site.incarnation", "False"),
     _in_deliveries(

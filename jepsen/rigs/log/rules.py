@@ -322,14 +322,15 @@ class History:
 
 
 def is_explained(error: Mapping[str, Any], wiped: Iterable[str]) -> bool:
-    """Whether a logged error only reports what waits after a restore, or that one of the ``wiped`` files is missing.
+    """Whether a logged error only reports what waits after a restore, a command that a rebuild has given up, or that
+    one of the ``wiped`` files is missing.
 
     So a node fails the run if its state differs, or if it gives way for any other reason.
     """
     reason = error.get("reason", "")
-    return error.get("cause") in ("held", "restored") or any(
-        f"{path}) is missing; this node waits" in reason for path in wiped
-    )
+    if error.get("cause") in ("held", "restored") or error.get("cancel_requested"):
+        return True
+    return any(f"{path}) is missing; this node waits" in reason for path in wiped)
 
 
 NEEDED = (

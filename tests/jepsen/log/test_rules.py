@@ -248,6 +248,12 @@ def test_node_may_wait_for_a_copy_only_if_its_file_was_deleted(reason, expected)
     assert is_explained({"reason": reason}, ["n1.state"]) == expected
 
 
+def test_node_may_report_only_what_a_restore_or_a_rebuild_causes():
+    explained = [{"cause": "restored"}, {"state": "in-doubt", "cancel_requested": True}]
+    others = [{"cause": "lost-records"}, {"cause": "in-doubt"}, {"state": "in-doubt"}]
+    assert [is_explained(each, []) for each in explained + others] == [True] * 2 + [False] * 3
+
+
 @pytest.mark.parametrize("lacking", ["whole snapshots", "freeze", "appends on n1"])
 def test_run_that_shows_too_little_fails(lacking):
     counts = Counter([*NEEDED, "freeze", "appends on n1"]) - Counter([lacking])

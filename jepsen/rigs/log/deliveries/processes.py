@@ -99,8 +99,9 @@ async def _drive(
         definitions = _DEFINITIONS.replace("PORT", str(server.sockets[0].getsockname()[1]))
         programs = LogPrograms(folder, program.__name__, definitions=definitions)
         async with programs.client() as client:
-            users = Users(client, history, database, stub, chance, pause_s=0.1, within_s=WITHIN_S)
-            async with running(programs, seed, lambda: users.appends, note) as (nemesis, _):
+            users = Users(client, history, database, stub, chance, pause_s=0.1, rebuild_s=3, within_s=WITHIN_S)
+            # An append causes at least one more entry, for its commands or their outcomes.
+            async with running(programs, seed, lambda: 2 * users.appends, note) as (nemesis, _):
                 faults = [fault for _ in range(rounds) for fault in nemesis.round()]
                 async with users.working():
                     await nemesis.run(faults[: 2 * rounds])

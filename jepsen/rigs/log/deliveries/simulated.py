@@ -63,7 +63,9 @@ class _Scene(Scene[Named]):
         chance, backup = self._chance, self.folder / "backup"
         faults = chance.sample(FAULTS, len(FAULTS))
         async with self._exposed_client() as client:
-            users = Users(client, self._history, self._table, self._stub, chance, pause_s=0.25, within_s=WITHIN_S)
+            users = Users(
+                client, self._history, self._table, self._stub, chance, pause_s=0.25, rebuild_s=1.5, within_s=WITHIN_S
+            )
             async with users.working():
                 upgrade = asyncio.create_task(self._upgrade(client) if upgrades else asyncio.sleep(0))
                 await self._inject(faults[:3])

@@ -23,7 +23,9 @@ _POLL_S = 0.1
 
 
 class Users:
-    """``pause_s`` is a writer's mean pause. No wait for the deliveries takes longer than ``within_s``."""
+    """``pause_s`` is a writer's mean pause, and ``rebuild_s`` the operator's. The deliveries must catch up
+    ``within_s``.
+    """
 
     def __init__(
         self,
@@ -34,11 +36,12 @@ class Users:
         chance: Random,
         *,
         pause_s: float,
+        rebuild_s: float,
         within_s: float,
     ) -> None:
         self._client, self._log, self._history = client, client.log(Named), history
         self._projection, self._stub, self._chance = projection, stub, chance
-        self._pause_s, self._within_s = pause_s, within_s
+        self._pause_s, self._rebuild_s, self._within_s = pause_s, rebuild_s, within_s
         self._names = (f"r{number}" for number in count(1))
         self.appends = self.last = 0
         self._is_ending = self._is_backed_up = False
@@ -48,7 +51,8 @@ class Users:
     async def working(self) -> AsyncIterator[None]:
         """The users work during the block. Then they end, the deliveries catch up, and the history is judged."""
         self._is_ending = False
-        steps = [(self._append, 1)] * WRITERS + [(self._look, 1), (self._rebuild_any, 5)]
+        steps = [(step, self._pause_s) for step in (self._look, *[self._append] * WRITERS)]
+        steps.append((self._rebuild_any, self._rebuild_s))
         tasks = [asyncio.create_task(self._repeat(*each)) for each in steps]
         try:
             yield
@@ -61,7 +65,8 @@ class Users:
             for ended in await asyncio.gather(*tasks, return_exceptions=True):
                 if isinstance(ended, Exception):
                     self._history.violations.append(f"a user failed: {ended!r}")
-        await self._settle()
+        if not self._history.violations:
+            await self._settle()
 
     async def back_up(self, save: Callable[[], Awaitable[object]]) -> None:
         """Take a backup in which the deliveries lag, and have unfinished commands. They deliver all that afterwards."""
@@ -95,16 +100,17 @@ class Users:
             self._history.add(Confirming(name))
             await _insist(partial(self._log.confirm_delivery, name))
         if rebuilds:
-            await self._rebuild(PROJECTION)
+            async with asyncio.timeout(self._within_s):
+                await self._rebuild(PROJECTION)
         else:
             await self._projection.empty(restored_last + 1)
             await _insist(partial(self._log.confirm_delivery, PROJECTION))
             await _insist(partial(self._client.resume, PROJECTION))
         self._is_backed_up = False
 
-    async def _repeat(self, step: Callable[[], Awaitable[None]], pauses: int) -> None:
+    async def _repeat(self, step: Callable[[], Awaitable[None]], pause_s: float) -> None:
         while not self._is_ending:
-            await asyncio.sleep(self._chance.uniform(0, 2 * pauses * self._pause_s))
+            await asyncio.sleep(self._chance.uniform(0, 2 * pause_s))
             await step()
 
     async def _append(self) -> None:
@@ -148,8 +154,11 @@ class Users:
         resource = PROJECTION if delivery == PROJECTION else STUB
         await _insist(partial(self._client.pause, resource))
         while True:
+            if self._history.violations:  # The rebuild may have become impossible.
+                return
             info = await _insist(self._log.info)
-            start = self._chance.choice([info.first, self._chance.randint(info.first, info.deliveries[delivery] + 1)])
+            latest = max(info.first, info.deliveries[delivery] + 1)
+            start = self._chance.choice([info.first, self._chance.randint(info.first, latest)])
             # Retention may take the start meanwhile. The rebuild is refused while a call is running.
             with suppress(ProposalRejected):
                 await _insist(partial(self._log.rebuild_delivery, delivery, start), WrongState)
@@ -174,7 +183,7 @@ class Users:
         if status.log is None or status.log.last < self.last:
             return ["the leader lacks records"]
         lagging = [f"{name} lags: {each}" for name, each in status.log.deliveries.items() if each.lag]
-        return lagging + [each.message for each in status.findings if each.subject == "delivery"]
+        return lagging + [each.message for each in status.findings or () if each.subject == "delivery"]
 
 
 async def _insist[R](call: Callable[[], Awaitable[R]], *also: type[Exception]) -> R:
