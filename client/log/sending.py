@@ -98,8 +98,8 @@ class Sender:
         if (queue := self._queues.get(loop)) is None:
             queue = self._queues[loop] = _Queue(self, loop, lambda: self._queues.pop(loop))
         size, deadline, answer = size + _RECORD_BYTES * len(records), loop.time() + timeout_s, loop.create_future()
-        is_plain = not name and expected is None
-        if not (is_plain and queue.join_last(records, size, deadline, answer)):
+        is_plain = not name and expected == ({} if streams else None)
+        if not (is_plain and queue.join_last(records, streams, size, deadline, answer)):
             append = Append(name or self._new_id(), records, expected, streams)
             size += 4 * len(append.id) + _APPEND_BYTES
             queue.add(
@@ -118,6 +118,11 @@ class Sender:
 def unmet(expected: int | dict[str, int] | None, conflict: Appended) -> int:
     """The offset or version that was expected in vain."""
     return expected[conflict.stream] if isinstance(expected, dict) else expected or 0
+
+
+def _more_for_each(stream: str, records: int) -> int:
+    """The most bytes that it adds to name this stream for each record, and not once for all."""
+    return (records - 1) * (4 * len(stream) + _RECORD_BYTES)
 
 
 @dataclass(slots=True)
@@ -146,10 +151,11 @@ class _Waiting:
         if len(self.answers) <= 1 or self.unknown is not None:
             return [self]
         name, records, starts = self.append.id, self.append.records, [0, *(end for _, end in self.answers)]
-        return [
-            replace(self, append=Append(f"{name}.{start}", records[start:end]), answers=[(answer, end - start)])
-            for start, (answer, end) in zip(starts, self.answers, strict=False)
-        ]
+        expected, streams, parts = self.append.expected, self.append.streams, []
+        for start, (answer, end) in zip(starts, self.answers, strict=False):
+            part = Append(f"{name}.{start}", records[start:end], expected, streams and streams[start:end])
+            parts.append(replace(self, append=part, answers=[(answer, end - start)]))
+        return parts
 
     def is_awaited(self) -> bool:
         return any(not answer.done() for answer, _ in self.answers)
@@ -199,13 +205,26 @@ class _Queue:
         if waiting.deadline < self._busy_until:
             self._loop.call_at(waiting.deadline, self._expire, waiting, self._busy_until)
 
-    def join_last(self, records: list[bytes], size: int, deadline: float, answer: _Answer) -> bool:
-        """Add the records to the newest append, if it is open, has room, and has almost the same deadline."""
+    def join_last(
+        self, records: list[bytes], streams: str | list[str] | None, size: int, deadline: float, answer: _Answer
+    ) -> bool:
+        """Add the records to the newest append, if it is open, has room, and has almost the same deadline.
+
+        Either all records of an append have a stream, or none has.
+        """
         if not (self._waiting and (last := self._waiting[-1]).is_open and 0 <= deadline - last.deadline < PAUSE_S):
             return False
-        total = len(last.append.records) + len(records)
-        if total > APPEND_RECORDS_MAX or last.size + size > APPEND_BYTES_MAX:
+        append, total = last.append, len(last.append.records) + len(records)
+        if isinstance(streams, str):
+            streams, size = [streams] * len(records), size + _more_for_each(streams, len(records))
+        if isinstance(append.streams, str):
+            size += _more_for_each(append.streams, len(append.records))
+        if total > APPEND_RECORDS_MAX or last.size + size > APPEND_BYTES_MAX or bool(streams) != bool(append.streams):
             return False
+        if isinstance(append.streams, str):
+            last.append = Append(append.id, append.records, {}, [append.streams] * len(append.records))
+        if isinstance(names := last.append.streams, list):
+            names += streams or ()
         last.append.records.extend(records)
         last.size += size
         last.answers.append((answer, total))

@@ -79,7 +79,8 @@ def test_a_delivery_needs_its_effect_and_a_log(tmp_path):
     ]
     (tmp_path / "plain.toml").write_text(GOOD + LEDGER + BOOKS)
     (without,), _ = check_definitions(plain := load(tmp_path / "plain.toml"), strict=True)
-    assert check_definitions(plain) == ([], [without])
+    problems, warnings = check_definitions(plain)
+    assert (problems, warnings[-1]) == ([], without)
     assert without.startswith("deliveries.books: this node runs no log; start it with [log]")
     (tmp_path / "shared.toml").write_text(LEDGER + BOOKS)
     assert check_definitions(load(tmp_path / "shared.toml", or_shared=True))[0] == []

@@ -8,13 +8,12 @@ import msgspec
 from msgspec import UNSET, Meta, Raw, Struct, UnsetType
 
 from ....api.record_json import JsonForm
-from ....api.records import APPEND_BYTES_MAX, APPEND_RECORDS_MAX, Appended, AppendStatus
+from ....api.records import APPEND_BYTES_MAX, APPEND_RECORDS_MAX, Appended, AppendStatus, Name
 from ....base.errors import CommandInvalid, FencepostError, OffsetConflict, OperationIdReused, Outcome, TooLarge
 from ....base.replies import Int64
 from ....client.log.client import _NAMES_BYTES, _destination, _name
 from ....client.log.sending import Sender, unmet
 from ....transport.http.messages import HttpAnswer
-from ..commands import Name
 from ..routes import Duration, Input, Json, decode
 from .pages import Number
 from .problems import log_problem

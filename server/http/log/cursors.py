@@ -5,12 +5,11 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 from ....api.method import TIMEOUT_S, Empty
-from ....api.records import SaveCursor
+from ....api.records import Name, SaveCursor
 from ....base.errors import CommandInvalid, NotFound
 from ....base.replies import Int64
 from ....client.log.client import _name
 from ....client.log.saving import save_cursor as save
-from ..commands import Name
 from ..routes import ApiRequest, Input, Route
 from .pages import Number, Position, PositionText
 from .problems import of_log

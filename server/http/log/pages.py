@@ -8,13 +8,13 @@ from typing import Annotated, Any, Literal, NamedTuple
 from msgspec import UNSET, Meta, Raw, Struct, UnsetType
 
 from ....api.record_json import JsonForm
-from ....api.records import OFFSET_MAX, PAGE_RECORDS, ReadRecords, StoredRecord
+from ....api.records import OFFSET_MAX, PAGE_RECORDS, Name, ReadRecords, StoredRecord
 from ....base.errors import CommandInvalid
 from ....base.replies import Int64
 from ....client.log.client import BYTES
 from ....client.log.reading import decoded
 from ....raft.reports import Consistency
-from ..commands import Name, QueryTime, ReadQuery, query_time_ns
+from ..commands import QueryTime, ReadQuery, query_time_ns
 from ..pacing import INLINE_BYTES, ON_LOOP_BYTES, Pacer
 from ..routes import encode
 

@@ -218,3 +218,23 @@ async def test_a_page_from_a_node_that_has_ignored_the_stream_is_not_taken_for_i
     log = LogClient(Sender(ask, 5), bytes, None)
     calls = log.read(), log.read(stream="a"), log.read(backwards=True), log.version("a"), anext(log.follow(stream="a"))
     assert await outcomes(*calls) == [[], *[LevelTooLow] * 4]
+
+
+@both
+@simulated
+async def test_appends_without_ids_share_one_and_each_record_keeps_its_stream(place):
+    async with used_from(place) as (_, log):
+        calls = [(["a"] * 2, "a"), (["b", "c"], ["b", "c"]), ([None], None), (["a"], "a"), (["d"] * 3, "d")]
+        ended = await outcomes(*(log.append(*[b"x"] * len(names), stream=given) for names, given in calls))
+        assert ended == [2, 4, 5, 6, 9]
+        assert [each.stream for each in await log.read()] == [name for names, _ in calls for name in names]
+        long = "\U0001f600" * 64
+        assert await outcomes(*(log.append(*[b"x"] * 2400, stream=long) for _ in range(2))) == [2409, 4809]
+
+
+@simulated
+async def test_a_wrong_record_among_shared_appends_to_streams_fails_only_its_own_call():
+    async with logs(1, log={"record_type": int}) as cluster, cluster.client() as client:
+        calls = [client.log().append(data, stream=name) for data, name in [(b"\1", "a"), (b"no", "b"), (b"\2", "c")]]
+        assert await outcomes(*calls) == [1, CommandInvalid, 2]
+        assert [(each.stream, each.data) for each in await client.log(int).read()] == [("a", 1), ("c", 2)]

@@ -139,7 +139,7 @@ async def test_records_are_paged_by_keyboard_newest_first_and_new_ones_appear_un
 
 
 async def test_records_and_their_streams_stay_text_with_exact_numbers(page):
-    stream = MARKUP + "x" * 90
+    stream = MARKUP + "x" * 150
     exact = r'{"b":[12345678901234567890123,0.1000000000000000000001,{}],"1":"\\\"},<img>","__proto__":[[],null]}'
     async with log_of() as (cluster, log):
         await log.append(
