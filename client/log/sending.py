@@ -216,7 +216,8 @@ class _Queue:
             return False
         append, total = last.append, len(last.append.records) + len(records)
         if isinstance(streams, str):
-            streams, size = [streams] * len(records), size + _more_for_each(streams, len(records))
+            size += _more_for_each(streams, len(records))
+            streams = [streams] * len(records)
         if isinstance(append.streams, str):
             size += _more_for_each(append.streams, len(append.records))
         if total > APPEND_RECORDS_MAX or last.size + size > APPEND_BYTES_MAX or bool(streams) != bool(append.streams):

@@ -7,9 +7,9 @@ from fencepost.testing import Cluster
 
 from ..embedded.log.targets import Target
 from ..waiting import eventually_async
+from .log_shell import Shell, suggestion
 from .main_helpers import examples_of
 from .running import run
-from .test_records import Shell, suggestion
 
 pytestmark = pytest.mark.slow
 

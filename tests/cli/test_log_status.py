@@ -15,7 +15,7 @@ from ..deploy.files import alerts, dashboard_queries, is_about_logs
 from ..embedded.log.targets import Target
 from ..embedded.upgrades import cli
 from ..waiting import eventually_async
-from .test_records import Shell, shell_of, suggestion
+from .log_shell import Shell, shell_of, suggestion
 
 pytestmark = pytest.mark.slow
 

@@ -10,8 +10,6 @@ import pty
 import shlex
 import shutil
 import signal
-import subprocess
-from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from datetime import UTC, datetime
 
@@ -24,13 +22,11 @@ from fencepost.base.values import UNPRINTABLE
 from fencepost.cli.commands.records.lines import BATCH_LINES_MAX
 from fencepost.cli.commands.records.manage import CURSORS_NAMED_MAX
 from fencepost.cli.input_files import RECORD_CHARACTERS_MAX
-from fencepost.testing import Cluster
 
-from ..processes import PIPES, kill_async, start_process_async
 from ..transport.certificates import Pki
-from ..waiting import eventually_async
+from .log_shell import shell_of, suggestion
 from .main_helpers import examples_of
-from .running import PROGRAM, environment, error_of, run
+from .running import error_of, run
 
 pytestmark = pytest.mark.slow
 
@@ -43,62 +39,11 @@ class Payment:
     at: datetime
 
 
-class Shell:
-    """Runs commands against a cluster."""
-
-    def __init__(self, cluster: Cluster) -> None:
-        self.cluster = cluster
-        self.variables = {"FENCEPOST_ENDPOINTS": ",".join(cluster.endpoints)}
-
-    @property
-    def log(self) -> Log:
-        return self.cluster.machines[next(iter(self.cluster.nodes))]
-
-    async def __call__(self, line: str, *more: str, input: bytes | None = None, exits: int = 0):
-        result = await asyncio.to_thread(run, *shlex.split(line), *more, input=input, **self.variables)
-        assert result.exit_code == exits, result.output
-        return result
-
-    async def json(self, line: str):
-        return json.loads((await self(line, "-o", "json")).stdout)
-
-    async def data(self) -> list:
-        return [record.data for record in await self.log.read()]
-
-    async def cursor_reaches(self, name: str, offset: int) -> None:
-        async def is_there():
-            return (await self.log.info()).cursors.get(name) == offset
-
-        await eventually_async(is_there)
-
-    @asynccontextmanager
-    async def process(self, line: str, stdout: int = subprocess.PIPE):
-        pipes = PIPES | {"stdout": stdout}
-        words = shlex.split(line)
-        process = await start_process_async([*PROGRAM, *words], env=environment(**self.variables), **pipes)
-        try:
-            async with asyncio.timeout(60):
-                yield process
-        finally:
-            await kill_async(process)
-
-
-@asynccontextmanager
-async def shell_of(folder, nodes=1, record_type=bytes, **settings):
-    async with Cluster(nodes, machine=lambda path: Log(path, record_type), folder=folder, **settings) as cluster:
-        yield Shell(cluster)
-
-
 @pytest.fixture
 async def sh(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     async with shell_of(tmp_path) as shell:
         yield shell
-
-
-def suggestion(text: str) -> str:
-    """The last command that a message suggests, without the program's name."""
-    return text.rpartition("  fencepost ")[2].splitlines()[0]
 
 
 def lose_answers(monkeypatch, after: int) -> None:

@@ -8,8 +8,7 @@ from fencepost import Client, ConfigurationError, Log, Node
 from fencepost.server.config.cluster_files import client_address, node_tables
 from fencepost.testing.cluster.local import free_peer_addresses
 
-from ..server.config_helpers import LEDGER
-from ..server.test_log_config import BOOKS
+from ..server.config_helpers import BOOKS, LEDGER
 from ..waiting import eventually_async
 from .log.targets import Target
 

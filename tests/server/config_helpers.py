@@ -21,6 +21,7 @@ n2 = "127.0.0.1:7002"
 n3 = "[::1]:7003"
 """
 
+BOOKS = '[deliveries.books]\nresource = "ledger"\neffect = "credit"\n'
 LEDGER = """\
 [resources.ledger]
 kind = "sqlite"

@@ -9,10 +9,9 @@ from fencepost.server.config.deliveries import DeliverySettings
 from fencepost.server.config.file import load
 from fencepost.server.config.settings import LogSettings, definitions_digest
 
-from .config_helpers import GOOD, LEDGER, problems, read
+from .config_helpers import BOOKS, GOOD, LEDGER, problems, read
 
 LOG = GOOD + "[log]\n"
-BOOKS = '[deliveries.books]\nresource = "ledger"\neffect = "credit"\n'
 
 
 def test_an_empty_table_gives_a_log_that_moves_with_the_data_directory(tmp_path):

@@ -1,6 +1,7 @@
 """Clusters of logs, and callers inside and outside them."""
 
 import asyncio
+import shutil
 from contextlib import asynccontextmanager
 from functools import partial
 
@@ -8,6 +9,8 @@ import pytest
 
 from fencepost import Log
 from fencepost.testing import Cluster
+
+from ..upgrades import cli
 
 both = pytest.mark.parametrize("place", ["node", "client"])
 
@@ -37,3 +40,10 @@ async def outcomes(*calls):
     """Each call's result, or the class of its error."""
     ended = await asyncio.gather(*calls, return_exceptions=True)
     return [type(each) if isinstance(each, Exception) else each for each in ended]
+
+
+async def restore(cluster, backup):
+    await cluster.stop("n1")
+    shutil.rmtree(cluster.folder)
+    await cli(cluster, "snapshot", "restore", backup, cluster.folder / "n1")
+    await cluster.start()

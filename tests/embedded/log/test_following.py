@@ -1,7 +1,6 @@
 """Followers and cursors, across failovers, copies and restores."""
 
 import asyncio
-import shutil
 from contextlib import aclosing
 
 import pytest
@@ -25,8 +24,7 @@ from fencepost.embedded.log import service, tables
 from fencepost.raft.node.loop import RaftLoop
 
 from ...machines.disk.support import pass_time, simulated
-from ..upgrades import cli
-from .support import both, logs, outcomes, take, used_from
+from .support import both, logs, outcomes, restore, take, used_from
 
 pytestmark = pytest.mark.slow
 
@@ -227,13 +225,6 @@ async def test_after_a_restore_only_those_who_passed_a_lost_record_are_stopped(t
         resumed = log.follow(5, previous_ns=lost.time_ns)
         assert await outcomes(anext(ahead), anext(resumed), log.save_cursor("billing", lost)) == [LogRewound] * 3
         assert (await log.info()).cursors == {"billing": 1}
-
-
-async def restore(cluster, backup):
-    await cluster.stop("n1")
-    shutil.rmtree(cluster.folder)
-    await cli(cluster, "snapshot", "restore", backup, cluster.folder / "n1")
-    await cluster.start()
 
 
 async def test_a_restored_cursor_serves_nobody_until_it_is_confirmed_and_no_key_comes_again(tmp_path, monkeypatch):

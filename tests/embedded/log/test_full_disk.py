@@ -1,39 +1,15 @@
 """Appends are refused while the disk still has room for a truncation. The disks are fakes that count the real file."""
 
-import sqlite3
-from contextlib import closing
-from types import SimpleNamespace
-
 import pytest
 
 from fencepost import LogFull
-from fencepost.embedded.log import machine
 
 from ...machines.disk.support import pass_time, simulated
+from .small_disks import MIB, pages_of, small_disks  # noqa: F401 - a fixture
 from .support import both, outcomes, used_from
 from .targets import Target, delivering_to, findings_in
 
 pytestmark = pytest.mark.slow
-
-MIB = 1 << 20
-
-
-@pytest.fixture
-def disks(monkeypatch):
-    """The size of each node's disk."""
-    sizes = {}
-
-    def disk_usage(path):
-        total = sizes.get(path.stem, 1000 * MIB)
-        return SimpleNamespace(total=total, free=total - pages_of(path))
-
-    monkeypatch.setattr(machine, "shutil", SimpleNamespace(disk_usage=disk_usage))
-    return sizes
-
-
-def pages_of(path):
-    with closing(sqlite3.connect(f"file:{path}?mode=ro", uri=True)) as db:
-        return db.execute("SELECT page_count * page_size FROM pragma_page_count, pragma_page_size").fetchone()[0]
 
 
 @both

@@ -1,6 +1,5 @@
 """After a restore, a delivery waits for an operator, and then repeats nothing that its target would take twice."""
 
-import shutil
 from contextlib import asynccontextmanager
 
 import pytest
@@ -9,19 +8,12 @@ from fencepost.outbox.dispatch.tenure import Tenure
 from fencepost.raft.node.loop import RaftLoop
 
 from ...waiting import eventually_async as until
-from ..upgrades import cli
+from .support import restore
 from .targets import Moved, Target, delivering_to, fill, findings_in, status_of
 
 pytestmark = pytest.mark.slow
 
 DAY_NS = 86_400 * 10**9
-
-
-async def restore(cluster, backup):
-    await cluster.stop("n1")
-    shutil.rmtree(cluster.folder)
-    await cli(cluster, "snapshot", "restore", backup, cluster.folder / "n1")
-    await cluster.start()
 
 
 @asynccontextmanager

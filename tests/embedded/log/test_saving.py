@@ -13,8 +13,7 @@ from fencepost.api.records import SaveCursor
 from fencepost.base.principal import make_token, token_hash
 
 from ...machines.disk.support import pass_time, simulated
-from .support import both, logs, outcomes, take, used_from
-from .test_following import restore
+from .support import both, logs, outcomes, restore, take, used_from
 
 pytestmark = pytest.mark.slow
 
@@ -110,7 +109,7 @@ async def test_a_waiting_follower_ends_with_its_node_or_client_as_one_that_does_
 async def test_saves_are_few_and_one_at_a_time_and_ride_out_an_outage(place):
     async def consume():
         async for _ in log.follow(cursor="c", save=True):
-            await asyncio.sleep(0.01)
+            await pass_time(0.01)
 
     async with used_from(place) as (cluster, log):
         await log.append(*[b"x"] * 300)

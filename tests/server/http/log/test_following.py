@@ -16,8 +16,7 @@ from fencepost.server.http.log import following as streaming
 from fencepost.transport.address import parse_address
 from fencepost.transport.http import connection
 
-from ....embedded.log.support import take
-from ....embedded.log.test_following import restore
+from ....embedded.log.support import restore, take
 from ....waiting import eventually_async
 from ..world import problem
 from .support import EVENTS, append, client_of, ending, following, read, refused, served, token_for

@@ -15,7 +15,7 @@ from fencepost.embedded.log import service
 from fencepost.server.http import prepared
 from fencepost.transport.address import parse_address
 
-from ....embedded.log.test_full_disk import MIB, disks  # noqa: F401 - a fixture
+from ....embedded.log.small_disks import MIB, small_disks  # noqa: F401 - a fixture
 from ....waiting import eventually_async
 from ..world import JSON, problem, single_node
 from .support import append, client_of, data_of, read, served, token_for
@@ -282,7 +282,7 @@ async def test_without_a_quorum_an_append_says_what_is_safe_and_only_stale_reads
         assert (await data_of(http)).count(2) == 1
 
 
-async def test_a_full_log_gives_507_until_it_is_truncated(disks):  # noqa: F811 - the fixture
+async def test_a_full_log_gives_507_until_it_is_truncated(disks):
     disks["n1"] = 32 * MIB
     async with served() as (_, http):
         while (answer := await append(http, data="x" * 500_000)).is_success:

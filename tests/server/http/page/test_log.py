@@ -12,7 +12,7 @@ from playwright.async_api import expect
 from fencepost import Command, TlsSettings, Wait
 from fencepost.testing import Cluster
 
-from ....cli.test_records import Shell
+from ....cli.log_shell import Shell
 from ....embedded.log.support import logs
 from ....embedded.log.targets import Target
 from ....machines.sqlite.support import add, make
