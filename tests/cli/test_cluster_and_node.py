@@ -101,7 +101,7 @@ def test_cluster_init_takes_deliveries_and_warns_if_they_have_no_log(tmp_path: P
     (tmp_path / "shared.toml").write_text(f'{LEDGER}[deliveries.books]\nresource = "ledger"\neffect = "credit"\n')
     init = ("cluster", "init", "--nodes", "n1=127.0.0.1:7001", "--out", str(tmp_path), *log)
     assert ("deliveries need a log" in run(*init, flag, str(tmp_path / "shared.toml")).stderr) == (not log)
-    checked = run("node", "check-config", str(tmp_path / "n1.toml"))
+    checked = run("node", "check-config", "--strict", str(tmp_path / "n1.toml"))
     shown = "ledger.credit" in checked.stdout and "n1/records.db" in checked.stdout
     assert (checked.exit_code, shown) == ((0, True) if log else (2, False))
 
