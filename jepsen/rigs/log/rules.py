@@ -328,7 +328,8 @@ def is_explained(error: Mapping[str, Any], wiped: Iterable[str]) -> bool:
     So a node fails the run if its state differs, or if it gives way for any other reason.
     """
     reason = error.get("reason", "")
-    if error.get("cause") in ("held", "restored") or error.get("cancel_requested"):
+    # A command that ends in doubt or dead for another reason has a line of its own, which has no cause.
+    if error.get("cause") in ("held", "restored", "in-doubt", "dead") or error.get("cancel_requested"):
         return True
     return any(f"{path}) is missing; this node waits" in reason for path in wiped)
 

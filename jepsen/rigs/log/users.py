@@ -47,6 +47,8 @@ from .events import (
 
 ROAMING = "roaming"
 """The cursor whose consumer moves from place to place."""
+_SAVED_IN_BACKGROUND = ("n2", "client")
+"""The cursors that ``follow`` saves too. A blocking client's last save would stop the loop that relays the peers."""
 TIMEOUTS_S = (0.02, 0.3, 1.0, 1.0, 3.0)
 """Each burst uses two of these timeouts, so that some calls time out together while others still wait."""
 STREAMS = tuple(f"s{number}" for number in range(30))
@@ -198,9 +200,9 @@ class Users:
     async def _consume(self, cursor: str, until: int | None) -> None:
         """Follow from the cursor, and save it now and then. The last save is at ``until`` or later."""
         self._note(Reading(self._place, reader := next(self._names), cursor=cursor))
-        got_any = False
+        got_any, save = False, cursor in _SAVED_IN_BACKGROUND
         try:
-            async with aclosing(self._log.follow(cursor=cursor, timeout_s=1)) as records:
+            async with aclosing(self._log.follow(cursor=cursor, save=save, timeout_s=1)) as records:
                 async for record in records:
                     got_any = True
                     self._got(reader, record)
@@ -209,6 +211,8 @@ class Users:
                         await self._save(cursor, record if self._chance.random() < 0.5 else record.offset)
                     if is_done:
                         return
+                    if save:
+                        self._note(Saving(self._place, cursor, record.offset))
         except RecordsTruncated as error:
             # Another place may have moved the roaming cursor on, and so have allowed a truncation.
             self._note(Gone(self._place, reader, error.first))

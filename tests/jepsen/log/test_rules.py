@@ -250,7 +250,7 @@ def test_node_may_wait_for_a_copy_only_if_its_file_was_deleted(reason, expected)
 
 def test_node_may_report_only_what_a_restore_or_a_rebuild_causes():
     explained = [{"cause": "restored"}, {"state": "in-doubt", "cancel_requested": True}]
-    others = [{"cause": "lost-records"}, {"cause": "in-doubt"}, {"state": "in-doubt"}]
+    others = [{"cause": "lost-records"}, {"state": "dead"}, {"state": "in-doubt"}]
     assert [is_explained(each, []) for each in explained + others] == [True] * 2 + [False] * 3
 
 

@@ -75,6 +75,7 @@ class Users:
             self._is_backed_up = self._stub.is_down = True
             await _insist(partial(self._client.pause, PROJECTION))
             await self.append_more(10)
+            await self._truncate_all()
             await save()
             self._stub.is_down = False
             await _insist(partial(self._client.resume, PROJECTION))
@@ -130,17 +131,15 @@ class Users:
         self.appends += 1
 
     async def _look(self) -> None:
-        """Now and then, also try to truncate the whole log."""
         info, counts = await _insist(self._log.info), self._history.counts
         self._history.add(Looked(info.first, info.deliveries))
-        if not counts["truncations"]:
-            counts["records that retention has taken"] = max(counts["records that retention has taken"], info.first - 1)
-        if info.first > 1 and self._chance.random() < 0.2:
-            counts["truncations"] += 1
-            try:
-                await _insist(partial(self._log.truncate, before=info.last + 1))
-            except ProposalRejected:
-                counts["truncations that a delivery has refused"] += 1
+        counts["records that retention has taken"] = max(counts["records that retention has taken"], info.first - 1)
+
+    async def _truncate_all(self) -> None:
+        try:
+            await _insist(partial(self._log.truncate, before=(await _insist(self._log.info)).last + 1))
+        except ProposalRejected:
+            self._history.counts["truncations that a delivery has refused"] += 1
 
     async def _rebuild_any(self) -> None:
         """Nothing is rebuilt between the backup and its restore, which would bring the earlier ids back."""
