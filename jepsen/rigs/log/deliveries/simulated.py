@@ -6,8 +6,12 @@ from dataclasses import replace
 from functools import partial
 from random import Random
 
-from fencepost import ClaimContext, EffectContext, FencingToken, Outbox, Record, Retry, Retryable, StaleLeader
-
+from .....application.definitions import Retry
+from .....application.outbox import Outbox
+from .....base.errors import StaleLeader
+from .....base.token import FencingToken
+from .....client.log.reading import Record
+from .....outbox.handlers import ClaimContext, EffectContext, Retryable
 from ...store.runner import Outcome
 from ..backups import save_in_simulation
 from ..scene import FAULTS, WITHIN_S, Scene, played
@@ -63,6 +67,7 @@ class _Scene(Scene[Named]):
         chance, backup = self._chance, self.folder / "backup"
         faults = chance.sample(FAULTS, len(FAULTS))
         async with self._exposed_client() as client:
+            client._log_sender.entropy = chance.randbytes  # It decides the ids of a rebuild.
             users = Users(
                 client, self._history, self._table, self._stub, chance, pause_s=0.25, rebuild_s=1.5, within_s=WITHIN_S
             )
