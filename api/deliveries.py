@@ -41,7 +41,7 @@ class SkipRecord(DeliveryRequest, kw_only=True):
 
 @change("delivery.confirm", idempotent=True)
 class ConfirmDelivery(DeliveryRequest):
-    """After a restore, let the delivery go on from where the backup has it."""
+    """Let a delivery go on that waits after a restore, or because it was once deleted."""
 
 
 @change("delivery.delete", idempotent=True)

@@ -128,7 +128,7 @@ class Redone(Struct):
 
     `skipped` counts those that were left out because their rows are lost too, because they were to be cancelled, or
     because they report an ending of which their target gets a newer one. `behind_scheduled` lists the redone commands
-    that wait for a scheduled command of their lane.
+    that wait for a scheduled command of their lane. A lost effect that the rebuild of a delivery replaces is accepted.
     """
 
     redone: int

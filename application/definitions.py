@@ -144,7 +144,7 @@ class _TypedEffect(PythonEffect):
         return super()._field_kinds()
 
     def _is_typed(self) -> bool:
-        return self.effect.payload not in (Any, object, dict, dict[str, Any])
+        return self.effect._is_typed
 
     def _inherits_context(self) -> bool | None:
         return None if self.effect._outbox is None else self.effect._outbox._inherit_context

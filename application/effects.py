@@ -20,6 +20,7 @@ from ..machines.applying.enqueuing import add_command
 from ..machines.protocols import ApplyContext
 from ..outbox.dispatch.policy import RetryPolicy
 from ..outbox.handlers import EffectContext, Permanent, Retryable
+from ..outbox.state.delivery_ids import delivered
 from ..outbox.state.on_end import MACHINE, AnyOnEnd, OnEnd, OnEndInLane, is_follow_up_id
 from ..resources.common.on_end import parse_states
 from ..resources.python.endings import NotStarted
@@ -185,6 +186,10 @@ class Effect[P, R]:
         """The payload's shapes. They are made late, since a Pydantic model may name a class that is defined later."""
         return [] if self._ignores_extra_fields else shapes_of(self.payload)
 
+    @property
+    def _is_typed(self) -> bool:
+        return self.payload not in (Any, object, dict, dict[str, Any])
+
     def _unknown_fields(self, raw: Any, operation_id: str, metadata: Mapping[str, str]) -> list[str]:
         """The fields that the type would drop. In a follow-up only the request counts, since we wrote the rest."""
         shapes, at, prefix = self._shapes, 0, ""
@@ -196,6 +201,8 @@ class Effect[P, R]:
         return [prefix + name for name in unknown_fields(shapes, raw, metadata, at)]
 
     def _typed(self, raw: Any, operation_id: str = "", metadata: Mapping[str, str] = NO_METADATA) -> P:
+        if type(raw) is dict and "base64" in raw and "data" not in raw and self._is_typed and delivered(operation_id):
+            raise Permanent("the record is not JSON; to get such records, deliver them as Record[bytes]")
         if self._shapes and (names := self._unknown_fields(raw, operation_id, metadata)):
             raise NotStarted(lacks_fields(names))
         try:

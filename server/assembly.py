@@ -448,7 +448,10 @@ class WiredNode:
             BindingCalls(effects, rows.require_leader),
             DrillCalls(self.drill, effects, lambda: self.sources, rows.require_leader),
             ReleaseCalls(lambda: self.sources, rows.require_leader),
-            RepairCalls(self._records, rows.require_leader, lambda: self.sources, queries.may_have_been_applied),
+            RepairCalls(
+                *(self._records, rows.require_leader, lambda: self.sources, queries.may_have_been_applied),
+                is_replaced=ports.records.is_replaced if ports.records else lambda operation_id: False,
+            ),
             MemberCalls(
                 *(loop, effects, address, self._addresses, self.levels.known),
                 machines=self.transport.identities.machines,

@@ -47,6 +47,9 @@ class Records(Protocol):
     def status(self) -> LogStatus | None:
         """None until the log's file is open."""
 
+    def is_replaced(self, operation_id: str) -> bool:
+        """Whether a delivery has made this command, and has been rebuilt from an offset before its record since."""
+
     def findings(self) -> Iterable[Finding]: ...
 
 

@@ -78,7 +78,6 @@ class Rewind(Struct, tag="rewind", array_like=True):
 
 class Forget(Struct, tag="forget", array_like=True):
     name: Name
-    round: Offset
 
 
 DeliveryChange = Begin | Advance | Confirm | Rewind | Forget

@@ -16,7 +16,6 @@ from ...api.deliveries import (
     SkipRecord,
 )
 from ...api.record_json import JsonForm
-from ...api.records import OFFSET_MAX
 from ...base.errors import FencepostError, NotFound, NotLeader, OutcomeUnknown, WrongState
 from ...base.settings import did_you_mean
 from ...base.token import FencingToken
@@ -127,15 +126,14 @@ class Deliveries:
                 change = Rewind(name, request.round, request.start, self.incarnation)
             case SkipRecord():
                 own = self.running.get(name)
-                is_next = own is not None and own.obstacle is not None and own.offset == request.offset - 1
-                if not is_next and row.offset != request.offset:  # The latter is a retry.
+                if own is None or own.obstacle is None or own.offset != request.offset - 1:
                     message = f"delivery {name!r} has not stopped at record {request.offset}"
                     raise WrongState(message, next_step="fencepost check health")
                 change = Advance(name, row.round, request.offset)
             case ConfirmDelivery():
                 change = Confirm(name, self.incarnation)
             case DeleteDelivery() if name not in self.declared:
-                change = Forget(name, 1 + int.from_bytes(self.server.directory.entropy(8)) % OFFSET_MAX)
+                change = Forget(name)
             case _:
                 raise WrongState(f"the leader declares delivery {name!r}", next_step="remove it from every node first")
         offset = (await self.node.propose(change, timeout_s=timeout_s)).result.offset

@@ -148,5 +148,9 @@ class _Port:
     def status(self) -> LogStatus | None:
         return status_of(self.log._service.deliveries) if self.log._service else None
 
+    def is_replaced(self, operation_id: str) -> bool:
+        positions = self.log._machine.positions
+        return positions is not None and positions.is_replaced(operation_id)
+
     def findings(self) -> Iterable[Finding]:
         return findings_of(self.log._service.deliveries) if self.log._service else ()

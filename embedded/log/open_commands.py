@@ -40,7 +40,7 @@ async def end_earlier_rounds(connection: LocalConnection, outbox: OutboxState, n
     def earlier() -> Iterator[CommandRecord]:
         for resource in outbox.pending if row.round else ():
             for each in open_commands(outbox, resource, name):
-                if (its := delivered(each.operation_id)) and its.round != row.round and its.offset >= row.round_start:
+                if (its := delivered(each.operation_id)) and row.replaces(its):
                     yield each
 
     count, note = len([*earlier()]), f"replaced by a rebuild of delivery {name}, whether or not it took effect"

@@ -3,6 +3,7 @@
 from sqlite3 import Connection
 from typing import NamedTuple
 
+from ...outbox.state.delivery_ids import delivered
 from .changes import Appends, Change, DeliveryChange, FirstSetCursor, Truncate
 from .delivery_rows import Delivery, deliveries_of
 from .state import State
@@ -27,7 +28,7 @@ class Positions:
     def __init__(self, db: Connection, state: State | None) -> None:
         self._db, self._state = db, state
         self.head = head_of(db)
-        self.deliveries: dict[str, Delivery] = {} if state is None else deliveries_of(db)
+        self._take({} if state is None else deliveries_of(db))
         self.versions: dict[str, int] = {}
         """The versions of the streams that cursors follow."""
         self.cursors = {name: self._measured(Cursor(*row)) for name, *row in db.execute("SELECT * FROM cursors")}
@@ -40,7 +41,7 @@ class Positions:
             if self.versions and self._state is not None:
                 self.versions |= self._state.tips.versions_among(self.versions)
         elif isinstance(change, DeliveryChange):
-            self.deliveries = deliveries_of(db)
+            self._take(deliveries_of(db))
         elif isinstance(change, Truncate):
             for name, cursor in self.cursors.items():
                 if cursor.offset < self.head.first - 1 and cursor.version < self.versions.get(cursor.stream, 0):
@@ -54,6 +55,15 @@ class Positions:
                 self.versions = {
                     each.stream: self.versions[each.stream] for each in self.cursors.values() if each.stream
                 }
+
+    def _take(self, rows: dict[str, Delivery]) -> None:
+        self.deliveries = {name: each for name, each in rows.items() if not each.is_deleted}
+        self._rows = rows
+
+    def is_replaced(self, operation_id: str) -> bool:
+        """Whether this is a delivery's command, whose record a rebuild delivers under another id."""
+        command = delivered(operation_id)
+        return command is not None and (row := self._rows.get(command.delivery)) is not None and row.replaces(command)
 
     def _measured(self, cursor: Cursor) -> Cursor:
         if not cursor.stream or self._state is None:

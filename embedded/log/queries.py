@@ -122,7 +122,8 @@ def info_of(incarnation: int, db: Connection) -> LogInfo:
 
 
 def _passed(db: Connection) -> dict[str, int]:
-    return {name: each.offset for name, each in sorted(deliveries_of(db).items())} if has_version_2(db) else {}
+    rows = deliveries_of(db) if has_version_2(db) else {}
+    return {name: each.offset for name, each in rows.items() if not each.is_deleted}
 
 
 def first_to_keep(limits: Limits, now_ns: int, db: Connection) -> int | None:

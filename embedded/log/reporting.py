@@ -107,9 +107,11 @@ def _of_delivery(site: Deliveries, name: str) -> tuple[Severity, str, str, str] 
         remedy = f"declare it on every node; if it is gone for good:  {suggested('delivery delete', name)}"
         return Severity.DEGRADED if row.offset < site.last else Severity.ATTENTION, "undefined", message, remedy
     elif row.incarnation < site.incarnation:
-        message = "it waits, because its resource may have had records that a restore has lost"
-        confirm, rebuild = suggested("delivery confirm", name), suggested("delivery rebuild", name)
-        return Severity.DEGRADED, "restored", message, f"to go on:  {confirm}; for a projection:  {rebuild}"
+        why = "its resource may have had records that a restore has lost" if row.incarnation else "it was once deleted"
+        pause = suggested("resource pause", site.declared[name].resource)
+        remedy = f"to go on after offset {row.offset}:  {suggested('delivery confirm', name)}; "
+        remedy += f"to make a projection anew:  {pause}, and then:  {suggested('delivery rebuild', name)}"
+        return Severity.DEGRADED, "restored", f"it waits, because {why}", remedy
     if running is None or (row is not None and _offset_of(site, name) >= site.last):
         return None
     commands = f"fencepost command list --resource {running.settings.resource}"

@@ -25,8 +25,8 @@ VERSION_2 = """
 ALTER TABLE cursors ADD COLUMN incarnation INTEGER NOT NULL DEFAULT 1;
 ALTER TABLE cursors ADD COLUMN stream TEXT NOT NULL DEFAULT '';
 ALTER TABLE cursors ADD COLUMN version INTEGER NOT NULL DEFAULT 0;
-CREATE TABLE deliveries (name TEXT PRIMARY KEY, offset INTEGER, incarnation INTEGER NOT NULL, round INTEGER NOT NULL,
-    round_start INTEGER NOT NULL, round_incarnation INTEGER NOT NULL);
+CREATE TABLE deliveries (name TEXT PRIMARY KEY, offset INTEGER NOT NULL, incarnation INTEGER NOT NULL,
+    round_incarnation INTEGER NOT NULL, is_deleted INTEGER NOT NULL, rounds BLOB NOT NULL);
 CREATE TABLE eras (first_offset INTEGER PRIMARY KEY, incarnation INTEGER NOT NULL, salt INTEGER NOT NULL);
 CREATE TABLE appends (number INTEGER PRIMARY KEY, last_offset INTEGER NOT NULL, ids BLOB NOT NULL);
 CREATE TABLE shards (half_low INTEGER PRIMARY KEY, bits INTEGER, through INTEGER, checksum INTEGER, volume BLOB);

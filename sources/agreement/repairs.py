@@ -63,7 +63,11 @@ class RepairCalls:
         require_leader: Callable[[], None],
         relays: Callable[[], Relays],
         may_have_been_applied: Callable[[CommandRecord], bool],
+        *,
+        is_replaced: Callable[[str], bool],
     ) -> None:
+        """``is_replaced`` says whether the rebuild of a delivery does a command's work again."""
+        self._is_replaced = is_replaced
         self._records = records
         self._machine = records.machine
         self._require_leader = require_leader
@@ -299,16 +303,18 @@ class RepairCalls:
         """Returns the reply, and the ids of the commands that are redone and of those that are skipped."""
         machine, named, chosen, skipped = self._machine, set(request.ids), list[CommandRecord](), list[str]()
         for losses in self._open(request.resource, named):
-            effects = [each for each in losses if each.lost is Lost.EFFECT]
+            effects, replaced = [each for each in losses if each.lost is Lost.EFFECT], list[str]()
             for command in [self._command(each) for each in effects if among is None or each.operation_id in among]:
                 is_unwanted = command.cancel_ns or command.operation_id in machine.losses.by_id[Lost.ROW]
                 if command.state not in TRANSITIONS[Trigger.REDO]:
                     continue  # It is being redone already, or was cancelled meanwhile.
-                if named or not (is_unwanted or has_newer_ending(machine, command)):
+                if not named and self._is_replaced(origin_of(command) or command.operation_id):
+                    replaced.append(command.operation_id)
+                elif named or not (is_unwanted or has_newer_ending(machine, command)):
                     chosen.append(command)
                 else:
                     skipped.append(command.operation_id)
-            yield []
+            yield [Losses(Lost.EFFECT, request.resource, LossStatus.ACCEPTED, replaced)] if replaced else []
         chosen.sort(key=lambda command: command.lane_position)
         scheduled_lanes = machine.backlogs[request.resource].scheduled_lanes
         late = [each.operation_id for each in chosen if each.lane in scheduled_lanes]

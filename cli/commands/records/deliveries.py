@@ -56,7 +56,7 @@ def rebuild(session: Session, name: str, start: int, yes: bool) -> None:
     examples=("fencepost delivery skip balances 3", "fencepost delivery skip audit 3 -o json"),
     help="Never deliver the record at OFFSET, and go on with the next. This is only for a record that cannot become a "
     "command, at which `check health` says that the delivery has stopped. For a command that has failed, see "
-    "`fencepost command`. It is safe to repeat.",
+    "`fencepost command`.",
 )
 @_name
 @click.argument("offset", type=_OFFSET)
@@ -81,7 +81,7 @@ def confirm_delivery(session: Session, name: str) -> None:
 @subcommand(
     examples=("fencepost delivery delete retired", "fencepost delivery delete unused -o json"),
     help="Forget a delivery, so that its records can be truncated. First remove it from every node's definitions. Its "
-    "unfinished commands stay. If you declare the name again, that is a new delivery, whose commands have new ids.",
+    "unfinished commands stay. If you declare the name again, it waits for `delivery confirm` or `delivery rebuild`.",
 )
 @_name
 def delete(session: Session, name: str) -> None:

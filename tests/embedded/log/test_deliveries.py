@@ -130,6 +130,8 @@ async def test_a_record_that_cannot_become_a_command_stops_the_delivery_until_it
             await log.skip_record("target", 3)
         await log.skip_record("target", 2)
         await pass_time(2)
+        with pytest.raises(WrongState, match="has not stopped at record 3"):
+            await log.skip_record("target", 3)
         assert ([each.data for each in target.taken.values()], await findings_in(cluster)) == ([b'"abcd"', b"{ }"], {})
 
 
@@ -137,8 +139,10 @@ async def test_a_record_that_cannot_become_a_command_stops_the_delivery_until_it
 async def test_a_log_of_bytes_delivers_json_and_a_typed_clients_records_as_fields():
     async with delivering_to(target := Target(), 1, bytes) as cluster, cluster.client() as client:
         await client.log().append(b'{\n"cents": 5}')
+        await client.log().append(b"no JSON")
         await client.log(Moved).append(Moved(7))
         await pass_time(1)
+        assert list(await findings_in(cluster)) == [("resource", "target", "failed-follow-up")]
         assert [each.data for each in target.taken.values()] == [Moved(5), Moved(7)]
 
 
@@ -198,7 +202,7 @@ async def test_a_rebuild_gives_up_the_commands_that_may_have_been_applied_and_wa
 
 
 @simulated
-async def test_a_removed_delivery_is_a_finding_until_it_is_deleted_and_its_name_then_gets_new_ids():
+async def test_a_removed_delivery_is_a_finding_until_it_is_deleted_and_waits_if_it_comes_back():
     async with delivering_to(target := Target(), 1) as cluster, cluster.client() as client:
         await fill(log := client.log(Moved), 2)
         await pass_time(1)
@@ -215,7 +219,10 @@ async def test_a_removed_delivery_is_a_finding_until_it_is_deleted_and_its_name_
         target.outbox.deliver(target.effect)
         await cluster.start("n1")
         await pass_time(2)
-        assert target.offsets == [1, 1, 2, 2, 3]
+        assert "once deleted" in (await findings_in(cluster))["delivery", "target", "restored"].message
+        assert (target.offsets, await log.confirm_delivery("target")) == ([1, 2], 2)
+        await pass_time(2)
+        assert (target.offsets, await findings_in(cluster)) == ([1, 2, 3], {})
 
 
 @simulated

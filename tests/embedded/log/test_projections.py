@@ -10,6 +10,7 @@ import pytest
 from pydantic import BaseModel
 
 from fencepost import Outbox, Record
+from fencepost.api.losses import CheckLosses, RedoEffects
 from fencepost.resources.postgres.effect import PostgresEffect
 from fencepost.resources.postgres.settings import Settings
 
@@ -59,3 +60,28 @@ async def test_both_kinds_of_projection_take_each_record_once_and_exactly_throug
         wanted = sorted(map(row_of, await log.read()))
         await eventually_async(lambda: min(len(rows_in("by_sql")), len(rows_in("by_handler"))) >= 200, within_s=60)
         assert rows_in("by_sql") == rows_in("by_handler") == wanted
+
+
+async def test_a_redo_after_a_rebuild_repeats_only_the_lost_effects_that_no_rebuild_has_made_again(postgres):  # noqa: F811
+    outbox, effects = Outbox(), {"add": PostgresEffect("INSERT INTO seen VALUES (:offset)")}
+    postgres.query("CREATE TABLE seen (n int)")
+    outbox.attach("sql", partial(Settings(name="sql", url=postgres.url, effects=effects).make, environment={}))
+    outbox.deliver(outbox.declare("add", resource="sql", payload=Record))
+
+    def seen():
+        return [n for (n,) in postgres.query("SELECT n FROM seen ORDER BY n")]
+
+    async with logs(1, outbox=outbox) as cluster, cluster.client() as client:
+        await (log := client.log()).append(*[b"1"] * 4)
+        await eventually_async(lambda: len(seen()) == 4)
+        for table in ("seen", "fencepost.operations"):
+            postgres.query(f"DELETE FROM {table}")
+        await client.ask(CheckLosses("sql"))
+        await client.pause("sql")
+        for start in (3, 3):
+            await log.rebuild_delivery("add", start)
+        await client.resume("sql")
+        await eventually_async(lambda: seen() == [3, 4])
+        assert (await client.ask(RedoEffects(resource="sql"))).redone == 2
+        await eventually_async(lambda: seen() == [1, 2, 3, 4])
+        assert "lost-effects" not in [each.cause for each in (await client.status()).findings]

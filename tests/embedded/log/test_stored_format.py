@@ -65,7 +65,8 @@ def test_the_proposals_of_version_2_have_these_bytes_results_and_rows(tmp_path):
         (["confirm", "d", 4], {"offset": 6, "last": 35}),
         (["begin", "d", True, 5], {"offset": 6, "last": 35}),
         (["begin", "e", True, 4], {"offset": 35, "last": 35}),
-        (["forget", "e", 88], {"offset": None, "last": 35}),
+        (["forget", "e"], {"offset": 35, "last": 35}),
+        (["confirm", "e", 5], {"offset": None, "last": 35}),
     ]:
         assert proposals.encode(change := proposals.decode(encode(proposal))) == encode(proposal)
         assert decode(results.encode(log.apply(ApplyContext(2, 1, 7, 2), change))) == result
@@ -79,7 +80,7 @@ def test_the_proposals_of_version_2_have_these_bytes_results_and_rows(tmp_path):
         )
     log.close()
     assert rows == [[(1, 3, 99)], [("c", 1, 4, "s", 1)], [("s", 32, 32)], [(0, 0, 0, 0, 0)]]
-    assert deliveries == [("d", 6, 4, 77, 5, 3), ("e", None, 4, 88, 36, 4)]
+    assert deliveries == [("d", 6, 4, 3, 0, encode([[0, 0], [5, 77]])), ("e", 35, 4, 4, 1, encode([[0, 0]]))]
     assert (number, last, unpacked(ids)) == (
         3,
         35,
@@ -87,7 +88,7 @@ def test_the_proposals_of_version_2_have_these_bytes_results_and_rows(tmp_path):
     )
     names, versions, previous = ["s"] * 32 + ["t", "s", ""], [*range(1, 33), 1, 33, 0], [*range(32), 0, 32, 0]
     assert (linked, unpacked(links), links[:4].hex()) == (35, [names, versions, previous], "795ea336")
-    assert fingerprint(VERSION_2).hex() == "72b2fa5c319174bdbf0215cbbe42a177"
+    assert fingerprint(VERSION_2).hex() == "79277e0778344247e2ff5328b80367de"
 
 
 @simulated
