@@ -5,7 +5,7 @@
 Three fresh processes of each system, every write synced, values of 200 bytes, `h2load --h1` against the leader.
 Each submission is a new command and is answered once committed. The leader meanwhile executes them on SQLite,
 where they are counted afterwards. Each append has one record, and they are counted too. h2load cannot vary a header,
-so the node generates all ids. In the row "appends" it needs one for each batch, and in "stream" one for each record.
+so the node generates all ids, and needs only one for each batch of appends. In the row "stream", they go to one stream.
 """
 
 import argparse
