@@ -15,13 +15,7 @@ from msgspec import json
 
 from ...api.local_connection import LocalConnection
 from ...api.records import StoredRecord
-from ...base.errors import (
-    CommandInvalid,
-    FencepostError,
-    OperationIdExpired,
-    OperationIdReused,
-    TransportError,
-)
+from ...base.errors import CommandInvalid, FencepostError, OperationIdExpired, OperationIdReused, TransportError
 from ...base.logs import get_logger
 from ...outbox.requests import AnswerStatus, Wait
 from ...outbox.state.backlog import load_of
@@ -76,7 +70,7 @@ class Deliverer:
                 try:
                     has_moved = await self._step()
                 except Exception as error:  # A delivery must outlast any trouble. Health reports one that lasts.
-                    trouble = error.message if isinstance(error, FencepostError) else repr(error)
+                    trouble = error.message if isinstance(error, FencepostError) else type(error).__name__
                     if not isinstance(error, FencepostError) and trouble != self.trouble:
                         _LOG.error("delivery_failed", delivery=self.name, exc_info=error)
                     has_moved, self.trouble = False, trouble
@@ -155,10 +149,8 @@ class Deliverer:
                     payload, lane = self._payload(record, key), record.stream or self.name
                     names = before + key + after, settings.resource, settings.effect, lane
                     check_sizes(command := Command(*names, payload, not_before_ns))
-                except (
-                    ValueError,
-                    CommandInvalid,
-                ) as error:  # A codec's error may quote the record, so it is left out.
+                except (ValueError, CommandInvalid) as error:
+                    # A codec's error may quote the record, so its text is left out.
                     why = error.message if isinstance(error, CommandInvalid) else "it has no JSON form"
                     self.obstacle = record.offset, why
                     break
