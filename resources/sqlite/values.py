@@ -68,13 +68,14 @@ def fit_column(name: str, values: list[Any]) -> list[Any]:
 
 def check_stored(name: str, value: Any, row: Sequence[Any]) -> None:
     """Raise :class:`NotBindable` if the written row holds ``value`` only in rounded form."""
-    if value in row:
-        return
     exact = Decimal(str(value))
+    # A large float stands for its shortest digits, but an INTEGER column stores its binary value in full.
+    if any(cell == value and (type(cell) is not int or cell == exact) for cell in row):
+        return
     rounded = None
     for cell in row:
-        if type(cell) is int and type(value) is float:
-            continue  # Affinity turns a float into an integer only if that is exact.
+        if type(cell) is int and type(value) is float and cell != value:
+            continue  # Affinity turns a float only into the integer that equals it.
         # Skip cells that cannot be a rounded copy: rounding changes the type, and converting between INTEGER and a
         # string of digits is exact.
         if type(cell) is type(value) or ({type(cell), type(value)} == {str, int} and str(value).isdigit()):

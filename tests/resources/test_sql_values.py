@@ -182,6 +182,14 @@ def test_a_document_round_trips_through_a_text_column(db):
     check()
 
 
+@pytest.mark.slow
+def test_a_large_float_reaches_an_integer_column_with_its_own_digits_or_fails(db):
+    db.effect(PUT, schema="CREATE TABLE t (v bigint)")
+    large, round_ = db.send("3.77824324866015e+16", "1e18")
+    assert large.status.name == "FAILED" or json.loads(large.result) == {"v": 37782432486601500}
+    assert json.loads(round_.result) == {"v": 10**18}
+
+
 @pytest.mark.parametrize("column", ["bigint", "real", "numeric(30, 2)", "text"])
 @pytest.mark.endure
 def test_a_number_keeps_its_digits_or_fails(db, column):
