@@ -24,7 +24,7 @@ async def stage_incident(site, page):
             await site.mail(f"newsletter-{number}", "committed")
             async with page.expect_response("**/v1/cluster?*"):  # Spreads the orders over the page's refreshes.
                 pass
-    await shows(page, "payments is failing", ".verdict")
+    await shows(page, "Failing", ".verdict")
     await shows(page, "API key revoked", "#resource-payments")
 
 
