@@ -80,6 +80,10 @@ class StoredRecord(Struct, array_like=True, frozen=True, gc=False):
     stream: str = ""
     version: int = 0
 
+    @property
+    def key(self) -> str:
+        return f"{self.offset}-{self.time_ns ^ self.salt:x}"
+
 
 class RecordPage(Struct):
     """A page of the records from `start` on. For a stream, `first`, `last` and `start` are versions and not offsets.

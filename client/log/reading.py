@@ -168,5 +168,4 @@ def decoded[T](records: list[StoredRecord], codec: Codec[T]) -> Iterator[Record[
                 f"record {each.offset} does not fit this program's type of record: {error}",
                 next_step=f"upgrade the program, or go on from offset {each.offset + 1}{version}",
             ) from error
-        key = f"{each.offset}-{each.time_ns ^ each.salt:x}"
-        yield Record(each.offset, each.time_ns, data, key, each.stream or None, each.version)
+        yield Record(each.offset, each.time_ns, data, each.key, each.stream or None, each.version)

@@ -144,7 +144,7 @@ class Deliverer:
             if record.stream.startswith(settings.prefix):
                 if load <= 0 or size <= 0 or len(batch) >= commands:
                     break
-                key = f"{record.offset}-{record.time_ns ^ record.salt:x}"
+                key = record.key
                 try:
                     payload, lane = self._payload(record, key), record.stream or self.name
                     names = before + key + after, settings.resource, settings.effect, lane
