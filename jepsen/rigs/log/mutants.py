@@ -22,7 +22,7 @@ MUTANTS = (
     _mutant("an expected version is ignored", state.State._conflict, "!= expected", "< 0"),
     _mutant("a restart loses tips", streams.Tips.__init__, "self._stored_to + 1", "frozen_to + 1"),
     _mutant("a restored cursor is not noticed", tables.is_restored, "< incarnation", "< 0"),
-    _mutant("a key is only the offset", reading.decoded, "each.time_ns ^ each.salt", "0"),
+    _mutant("a key is only the offset", reading.decoded, "each.key", 'f"{each.offset}-0"'),
     _mutant("a truncation goes one too far", tables.truncate, "before - first", "before - first + 1"),
     _mutant("a consumer resumes one too late", queries.find, "else after + 1", "else after + 2"),
     _mutant(
