@@ -21,6 +21,7 @@ from fencepost.embedded.log import delivering
 from fencepost.outbox.status import Severity
 
 from ...machines.disk.support import pass_time, simulated
+from .support import logs
 from .targets import Moved, Target, delivering_to, fill, findings_in, status_of
 
 pytestmark = pytest.mark.slow
@@ -55,6 +56,45 @@ async def test_a_delivery_takes_only_its_prefix_and_one_that_starts_next_misses_
         await fill(cluster.machines["n1"], 3)
         await pass_time(1)
         assert (early.offsets, late.offsets) == ([2, 5, 8], [7, 8, 9])
+
+
+@simulated
+async def test_a_delivery_that_only_a_follower_declares_so_far_begins_before_that_nodes_first_append():
+    async with delivering_to(early := Target()) as cluster:
+        await fill(cluster.machines[own := await cluster.follower()], 6)
+        await cluster.stop(own)
+        Target(early.outbox, "late", delivery={"start": "next"})
+        await cluster.start(own)
+        await fill(log := cluster.machines[own], 3)
+        assert (await log.info()).deliveries["late"] == 6
+
+
+@simulated
+async def test_a_delivery_has_stalled_only_if_it_has_records_and_is_not_paused(monkeypatch):
+    monkeypatch.setattr(delivering, "READ_AHEAD", 2)
+    target, stalled = Target(), ("delivery", "target", "stalled")
+    target.failure = lambda record: Retryable("down")
+    options = {"log": {"record_type": Moved}, "outbox": target.outbox, "stall_after_s": 5}
+    async with logs(1, **options) as cluster, cluster.client() as client:
+        await pass_time(6)
+        await client.pause("target")
+        await fill(client.log(Moved), 4)
+        await pass_time(6)
+        assert stalled not in await findings_in(cluster)
+        await client.resume("target")
+        await pass_time(4)
+        assert stalled not in await findings_in(cluster)
+        await pass_time(2)
+        assert "its resource has no room" in (await findings_in(cluster))[stalled].message
+
+
+@simulated
+async def test_records_that_were_just_delivered_can_be_truncated():
+    async with delivering_to(Target(), 1) as cluster:
+        log = cluster.machines["n1"]
+        for _ in range(3):
+            last = await fill(log, 2)
+            assert await log.truncate(before=last + 1) == last + 1
 
 
 @simulated
