@@ -346,6 +346,10 @@ class PostgresTable:
         if written and not self._quiet_reads and self._idle is not None:
             self._idle = None
             await self._connection.fetch("SELECT pg_advisory_unlock_all()")
+        if tuple(owner or ()) != self._owner:
+            # PostgreSQL may have planned this read anew for a table that is now earlier in the search path. The other
+            # prepared statements would go on claiming the old table, so the next claim needs a new session.
+            self._connection.drop()
         self._owner.check(owner)
         check_serial(self.stamp, serial)
         rows = sorted(starmap(Row, await self._connection.decode(found or ())))

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from fencepost.base.errors import ConfigurationError
+from fencepost.base.errors import ConfigurationError, FencepostError
 from fencepost.sources.table import Owner, Skipped
 
 from ..cli.running import run
@@ -181,6 +181,24 @@ async def test_init_reports_an_outbox_table_later_in_the_search_path_and_can_cre
         shop.execute('SET search_path = "North"')
         shop.insert(1)
         await eventually_async(lambda: shop.charged == [1])
+
+
+@pytest.mark.parametrize("analysed", ["fencepost_outbox", "fencepost_source", "fencepost_kept"])
+async def test_an_earlier_table_is_claimed_whichever_statements_postgres_has_planned_anew(shop, analysed):
+    shop.execute("CREATE SCHEMA north")
+    shop.stack.callback(shop.execute, "DROP SCHEMA north CASCADE")
+    shop.url += "?search_path=north,public"
+    async with shop.table() as table, shop.table() as other:
+        await table.claim(Owner("c", 1, 1), (), await table.state())
+        await table.read(Skipped())
+        await other.create("north")
+        shop.execute(f"ANALYZE {analysed}; SET search_path = north")
+        shop.insert(1)
+        with pytest.raises(FencepostError):
+            await table.read(Skipped())
+        await table.claim(Owner("c", 1, 1), (), await table.state())
+        table.rewind()
+        assert [row.payload for row in (await table.read(Skipped()))[0]] == ["1"]
 
 
 async def test_a_role_named_fencepost_uses_the_applications_outbox(postgres, shop):
