@@ -3,6 +3,7 @@
 import pytest
 
 from fencepost import LogFull
+from fencepost.cli.commands.health import log_notes
 
 from ...machines.disk.support import pass_time, simulated
 from .small_disks import MIB, pages_of, small_disks  # noqa: F401 - a fixture
@@ -65,7 +66,9 @@ async def test_a_disk_that_fills_behind_a_delivery_refuses_appends_and_the_findi
             await pass_time(0.1)
         last = (await client.log().info()).last
         assert "until delivery 'target' has passed" in (await findings_in(cluster))["log", "test", "full"].message
+        assert "it is full" in next(log_notes.lines((await client.status()).log))
         await client.resume("target")
         await pass_time(10)
+        assert "full" not in next(log_notes.lines((await client.status()).log))
         assert (target.offsets, await findings_in(cluster)) == ([*range(1, last + 1)], {})
         assert await client.log().append(b"x") == last + 1
