@@ -36,6 +36,7 @@ from ..transport.address import dialable
 from ..transport.backoff import SystemRandomness
 from ..transport.forwarded import ForwardedConnection
 from ..transport.listener import ClientListener
+from ..transport.peers.link import PeerLimits
 from ..transport.peers.network import PeerTransport
 from ..transport.tls.credentials import NodeCredentials
 from ..transport.wire.handshake import LocalNode
@@ -199,6 +200,7 @@ class Server(ConfiguredNode):
             clock=self.clock,
             randomness=self._platform.randomness,
             resolver=self._listening,
+            limits=PeerLimits().stretched(self.configuration.raft.election_timeout_ns / SECOND),
             on_failure=loop.fail,
             tls=self.tls,
             door=door_of(self.configuration, "peer"),

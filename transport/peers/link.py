@@ -7,6 +7,7 @@ handshake. It tries them in turn, beginning with the last one that worked. The h
 """
 
 import asyncio
+import math
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -48,6 +49,19 @@ class PeerLimits(NamedTuple):
     """The most connections on the peer port, including unfinished handshakes."""
     handshake_sweeps: int = 6
     """Ping intervals allowed for an incoming handshake."""
+
+    def stretched(self, election_timeout_s: float) -> PeerLimits:
+        """These limits with timeouts that grow with an election timeout above one second.
+
+        They never shrink, because a TLS handshake or a lost packet takes no less time in a cluster that elects sooner.
+        The ping interval stays too, or a peer with a shorter election timeout would take this node for silent.
+        """
+        factor = max(1.0, election_timeout_s)
+        return self._replace(
+            connect_timeout_s=self.connect_timeout_s * factor,
+            missed_pings_max=math.ceil(self.missed_pings_max * factor),
+            handshake_sweeps=math.ceil(self.handshake_sweeps * factor),
+        )
 
     def queues(self, wire: Wire) -> SendQueues:
         return SendQueues(wire, bytes_max=self.queue_bytes_max, count_max=self.queue_count_max)
