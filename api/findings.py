@@ -6,8 +6,8 @@ from msgspec.structs import replace
 
 from ..base.settings import format_duration
 from ..base.values import encodable
-from ..outbox.health.facts import NodeFacts
 from ..outbox.health.findings import by_severity
+from ..outbox.health.node_facts import NodeFacts
 from ..outbox.health.nodes import SEEN_BY_OTHERS, of_reports, remedy_for_silence
 from ..outbox.status import Finding, Severity
 from .status import ConfigurationStatus, Disk, RetentionWanted, StateDigest, Status, Timing, Tls, retention_text

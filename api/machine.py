@@ -4,7 +4,7 @@ from msgspec import Struct
 
 from ..base.principal import OPERATE, READ
 from ..base.replies import Int64
-from ..outbox.health.facts import ChangedResult, Overruled, Rewrite
+from ..outbox.health.node_facts import ChangedResult, Overruled, Rewrite
 from ..raft.reports import Consistency
 from .method import Query, QueryReply, Timed, method
 from .status import MachineVersion

@@ -12,7 +12,8 @@ import msgspec
 
 from ..base.units import SECOND
 from ..machines.peer_reports import PeerReports
-from ..outbox.health.facts import Facts, MemberFacts, NodeFacts
+from ..outbox.health.facts import Facts, MemberFacts
+from ..outbox.health.node_facts import NodeFacts
 from ..outbox.health.nodes import of_nodes
 from ..raft.core.events import Role
 from ..raft.core.messages import NodeReport

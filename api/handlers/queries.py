@@ -12,7 +12,7 @@ from ...base.errors import NotFound, NotLeader
 from ...base.replies import Token
 from ...base.token import FencingToken
 from ...base.values import json_or_text
-from ...outbox.health.facts import NodeFacts
+from ...outbox.health.node_facts import NodeFacts
 from ...outbox.state.codec import ONLY_TO_CANCEL_NS
 from ...outbox.state.command_state import CommandState
 from ...outbox.state.follow_ups import find_command, follow_ups_of, origin_of, overtaken_by

@@ -6,7 +6,7 @@ from typing import Any, NamedTuple, Protocol
 
 from ...api.status import Check
 from ...base.errors import StorageCorrupt, StorageError
-from ...outbox.health.facts import Rewrite
+from ...outbox.health.node_facts import Rewrite
 from ...raft.core.contents import Contents
 from ...raft.core.entry import Entry, EntryKind, Snapshot
 from ...raft.node.apply.staging import OnCaptured

@@ -14,7 +14,7 @@ import msgspec
 from msgspec.structs import replace
 
 from ...api.proposals.envelope import decode_result, encode_result
-from ...outbox.health.facts import ChangedResult
+from ...outbox.health.node_facts import ChangedResult
 from ...storage.disk import Disk, File, write_fully
 from ...storage.statefiles import TEMPORARY, create_anew
 

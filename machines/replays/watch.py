@@ -5,8 +5,8 @@ from functools import partial
 from typing import Any
 
 from ...base.logs import get_logger
-from ...outbox.health.facts import ChangedResult
 from ...outbox.health.machine import EXPLAIN_REPLAY
+from ...outbox.health.node_facts import ChangedResult
 from ...raft.core.entry import Entry, EntryKind, Snapshot
 from ...raft.core.events import KnownCommitted, SnapshotOnly
 from ...raft.node.apply.verdicts import Dismiss, Verdict

@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Mapping
 from zlib import crc32
 
-from ...outbox.health.facts import Drift, NodeFacts, Tables
+from ...outbox.health.node_facts import Drift, NodeFacts, Tables
 from ...raft.node.apply.verdicts import MachineRecord, Scan
 from ..applying.marks import ENQUEUES, as_told, is_known
 from .standing import StandingFile

@@ -28,8 +28,8 @@ from ...api.method import serves
 from ...base.errors import FencepostError, LeadershipLost, NotFound, NotLeader, WrongState
 from ...base.replies import Reply
 from ...base.units import SECOND
-from ...outbox.health.facts import NodeFacts
 from ...outbox.health.machine import after_split
+from ...outbox.health.node_facts import NodeFacts
 from ...raft.core.entry import Entry, EntryKind
 from ...raft.core.events import Refused
 from ...raft.core.level import UpgradeRefused

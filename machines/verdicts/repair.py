@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 from ...base.logs import get_logger
 from ...base.units import SECOND
-from ...outbox.health.facts import NodeFacts, Overruled
+from ...outbox.health.node_facts import NodeFacts, Overruled
 from ...raft.node.apply.staging import Phase
 from ...raft.node.apply.verdicts import Dismiss, Keep, Split, Verdict
 from ..applying.applier import CannotApply

@@ -6,7 +6,7 @@ import msgspec
 from msgspec.structs import replace
 
 from ...base.logs import get_logger
-from ...outbox.health.facts import Drift, Overruled
+from ...outbox.health.node_facts import Drift, Overruled
 from ...storage.directory.formatting import MACHINE_STANDING
 from ...storage.directory.identity import DataDirectory
 from ...storage.statefiles import decode_state, read_optional, write_state

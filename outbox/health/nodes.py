@@ -12,8 +12,9 @@ from msgspec.structs import replace
 from ...base.settings import format_duration
 from ...raft.reports import Clocks
 from ..status import Finding, Severity
-from .facts import Facts, NodeFacts
+from .facts import Facts
 from .machine import AFTER_CHANGED_RESULT, AFTER_OVERRULED
+from .node_facts import NodeFacts
 
 LAG_ENTRIES_MAX = 10_000
 RESTARTS_MAX = 2

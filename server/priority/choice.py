@@ -4,7 +4,7 @@ from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
 from ...base.units import SECOND
-from ...outbox.health.facts import NodeFacts
+from ...outbox.health.node_facts import NodeFacts
 
 FIT_FOR_NS = 10 * SECOND
 """How long a voter must have been fit before it is given leadership. Each of its ``setbacks`` doubles this."""

@@ -10,7 +10,7 @@ from ...api.cluster import TransferLeader
 from ...api.handlers.transfer import TransferCalls
 from ...base.logs import get_logger
 from ...outbox.dispatch.coordinator import EffectsCoordinator
-from ...outbox.health.facts import NodeFacts
+from ...outbox.health.node_facts import NodeFacts
 from ...raft.node.loop import RaftLoop
 from ...raft.node.observers import LoopObserver
 from ..node_watch import LOOK_NS

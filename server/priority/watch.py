@@ -14,7 +14,7 @@ from ...api.status import Check, Priority
 from ...base.logs import get_logger
 from ...base.settings import format_duration
 from ...base.units import SECOND
-from ...outbox.health.facts import NodeFacts
+from ...outbox.health.node_facts import NodeFacts
 from ...raft.core.events import Role, RoleChange
 from ...raft.core.progress import ProgressState
 from ...raft.node.loop import RaftLoop

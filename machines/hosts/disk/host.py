@@ -11,7 +11,7 @@ from typing import Any
 
 from ....api.status import Check
 from ....base.errors import NotFound, SnapshotFailed, StorageError, StorageFull
-from ....outbox.health.facts import Rewrite
+from ....outbox.health.node_facts import Rewrite
 from ....raft.core.contents import Contents
 from ....raft.core.entry import EntryKind, Snapshot
 from ....raft.node.apply.staging import Captured, OnCaptured

@@ -10,7 +10,7 @@ from typing import Any
 from ....base.logs import get_logger
 from ....base.redaction import redacted
 from ....base.units import SECOND
-from ....outbox.health.facts import Rewrite
+from ....outbox.health.node_facts import Rewrite
 from ....raft.node.loop import RaftLoop
 from ....raft.node.observers import LoopObserver
 from ...engine import Engine, NotRewritten

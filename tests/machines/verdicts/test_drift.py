@@ -3,7 +3,7 @@
 from fencepost.machines.applying.marks import as_told, mark_of
 from fencepost.machines.verdicts.drift import DriftWatch
 from fencepost.machines.verdicts.standing import Standing
-from fencepost.outbox.health.facts import Drift
+from fencepost.outbox.health.node_facts import Drift
 from fencepost.raft.node.apply.verdicts import MachineRecord, Scan
 
 X, Y = mark_of(True, 1, b"", ()), mark_of(True, 2, b"", ())

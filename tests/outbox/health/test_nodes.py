@@ -7,8 +7,9 @@ import pytest
 from fencepost.api.findings import findings_of_all
 from fencepost.api.status import GetStatus
 from fencepost.base.units import SECOND
-from fencepost.outbox.health.facts import Facts, MemberFacts, NodeFacts
+from fencepost.outbox.health.facts import Facts, MemberFacts
 from fencepost.outbox.health.findings import assess
+from fencepost.outbox.health.node_facts import NodeFacts
 from fencepost.raft.core.messages import MachineDigest, NodeReport, StateDigest
 from fencepost.server.node_watch import REPORT_LIFE_NS
 

@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from fencepost.base.units import SECOND
-from fencepost.outbox.health.facts import NodeFacts
+from fencepost.outbox.health.node_facts import NodeFacts
 from fencepost.server.priority.choice import PROVEN_NS, Candidate, favourite, obstacle, setbacks_after, successor
 
 LEADER = NodeFacts(node="n1", definitions="d")
