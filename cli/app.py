@@ -148,6 +148,7 @@ def _remember(ctx: click.Context, param: click.Parameter, value: Any) -> None:
         ctx.meta.setdefault(_FLAGS, {})[param.name] = value
 
 
+@cache
 def _global_options() -> list[click.Option]:
     def option(*names: str, **keywords: Any) -> click.Option:
         return click.Option(names, expose_value=False, callback=_remember, **keywords)

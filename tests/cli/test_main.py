@@ -19,6 +19,7 @@ from fencepost import Command
 from fencepost.base.errors import FencepostError
 from fencepost.cli.app import FencepostCommand, FencepostGroup
 from fencepost.cli.explanations import EXPLANATIONS
+from fencepost.cli.main import EAGER
 from fencepost.cli.output import Renderer
 from fencepost.cli.root import fencepost as root
 from fencepost.jepsen.crashes.real import live_on
@@ -464,6 +465,44 @@ def test_submit_starts_without_the_slow_imports(shop: Cluster) -> None:
     libraries = r"structlog|rich|uvloop|cryptography|sqlite3|csv|difflib|importlib\.metadata"
     parts = r"storage|jepsen|cli\.bulk|raft\.(node|effects|core\.events|outbox\.machine)|transport\.client\.session"
     assert [name for name in loaded if re.match(rf"({libraries}|fencepost\.({parts}))\b", name)] == []
+
+
+def state_at_exit(expression: str, *words: str) -> Any:
+    """The value of an expression at the end of a run of the program."""
+    script = (
+        "import atexit, json, sys; from fencepost.cli.main import main; "
+        f"atexit.register(lambda: print(json.dumps({expression}))); main()"
+    )
+    return json.loads(run_process([sys.executable, "-c", script, *words], env=environment()).stdout.splitlines()[-1])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("words", "used", "unused"),
+    [
+        ("--help", "click.core", "asyncio msgspec"),
+        ("submit ledger credit {} --wait committed", "fencepost.client.api", "gzip fencepost.transport.tls.contexts"),
+        ("status", "fencepost.api.status", "fencepost.outbox.health.facts fencepost.outbox.state.codec"),
+    ],
+)
+def test_a_short_run_loads_only_what_it_uses(shop: Cluster, words: str, used: str, unused: str) -> None:
+    loaded = set(state_at_exit("list(sys.modules)", *words.split(), "--endpoints", shop.endpoints))
+    assert loaded & {used, *unused.split()} == {used}
+
+
+@pytest.mark.slow
+def test_a_short_run_knows_the_errors_that_a_client_knows(shop: Cluster) -> None:
+    codes = "sorted(sys.modules['fencepost.base.errors'].all_errors())"
+    words = ("resource", "list", "--endpoints", shop.endpoints)
+    # The context's name is never read, but it is a word that makes the imports eager.
+    assert state_at_exit(codes, *words) == state_at_exit(codes, "--context", "node", *words, "--context", "")
+
+
+@pytest.mark.slow
+def test_a_command_that_keeps_running_leaves_no_import_for_later() -> None:
+    lasting = [name for name, where in root.lazy.items() if isinstance(where, tuple) and "processes." in where[0]]
+    assert {*lasting, "node", "lead", "lock"} <= EAGER
+    assert state_at_exit("sys.get_lazy_imports()", "--context", "status", "node", "start", "--help") == "normal"
 
 
 def test_listing_or_completing_commands_imports_none_of_them() -> None:
