@@ -23,7 +23,8 @@ import sys
 import tempfile
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from itertools import batched
 from pathlib import Path
 from typing import Any
 
@@ -33,6 +34,7 @@ from fencepost.base.token import FencingToken
 from fencepost.machines.shared_log import state_machines
 from fencepost.outbox.state.codec import Command, Dispatch, DispatchRow, Outcome, OutcomeRow, encode
 from fencepost.outbox.state.machine import OutboxMachine
+from fencepost.outbox.state.transitions import AttemptVerdict
 from fencepost.raft.core.configuration import Configuration
 from fencepost.raft.core.entry import Entry, EntryKind, Snapshot
 from fencepost.raft.core.level import SUPPORTED_LEVEL
@@ -85,15 +87,26 @@ sql = "INSERT INTO entries(account, cents) VALUES (:account, :cents)"
 
 def filled(records: int, state: OutboxMachine | None = None) -> Applier:
     """A state with ``records`` commands, each of which was committed, dispatched and has succeeded."""
+    names = (f"0198f3b2-7c4e-7000-8000-{number:012d}" for number in range(records))
+    return having_run(((Command(name, "ledger", "credit", "", PAYLOAD), "") for name in names), state)
+
+
+def having_run(commands: Iterable[tuple[Command, str]], state: OutboxMachine | None = None) -> Applier:
+    """A state in which each of these commands of the resource "ledger" has failed with its error, or has succeeded."""
     applier = Applier(state_machines(state or OutboxMachine(), PlainLog()))
     applier.apply([Entry(1, 1, EntryKind.NO_OP, FIRST_NS, level_entry(SUPPORTED_LEVEL))])
     token = FencingToken(1, 1)
-    for start in range(0, records, BATCH):
+    for batch in batched(commands, BATCH, strict=False):
         first = applier.last_applied + 1
-        rows = range(first, first + min(BATCH, records - start))
-        data = [encode(Command(f"0198f3b2-7c4e-7000-8000-{row:012d}", "ledger", "credit", "", PAYLOAD)) for row in rows]
-        data.append(encode(Dispatch("ledger", token, [DispatchRow(row, 1) for row in rows])))
-        data.append(encode(Outcome("ledger", token, [OutcomeRow(row, 1, 0, b'{"rows":1}', "", 0) for row in rows])))
+        outcomes = [
+            OutcomeRow(row, 1, AttemptVerdict.FAILED, b"", error, 0)
+            if error
+            else OutcomeRow(row, 1, AttemptVerdict.SUCCEEDED, b'{"rows":1}', "", 0)
+            for row, (_, error) in enumerate(batch, first)
+        ]
+        data = [encode(command) for command, _ in batch]
+        data.append(encode(Dispatch("ledger", token, [DispatchRow(each.index, 1) for each in outcomes])))
+        data.append(encode(Outcome("ledger", token, outcomes)))
         applier.apply([Entry(at, 1, EntryKind.OUTBOX, FIRST_NS + first, each) for at, each in enumerate(data, first)])
     return applier
 

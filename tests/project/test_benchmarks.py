@@ -3,6 +3,7 @@
 import asyncio
 import importlib
 import json
+import shutil
 import sqlite3
 from contextlib import closing
 from pathlib import Path
@@ -206,3 +207,12 @@ def test_log_is_compared_with_etcd_and_jetstream() -> None:
 def test_effects_of_machines_are_compared_with_submissions() -> None:
     options = "--rounds", "1", "--seconds", "0.2", "--callers", "8"
     assert run("benchmarks.machine_effects", *options).count("x submit") == 4
+
+
+@pytest.mark.parametrize("interfaces", ["client,sync,embedded,http", "cli,baseline", "page"])
+def test_every_feature_gets_the_right_answers_through_every_interface(interfaces: str) -> None:
+    if interfaces == "page" and not shutil.which("chromium"):
+        pytest.skip("chromium is not installed")
+    text = run("benchmarks.interfaces", "--sizes", "100", "--calls", "1", "--interfaces", interfaces)
+    [row] = [line for line in text.splitlines() if line.startswith("| Cancel 100 |")]
+    assert row.count(" / ") == len(set(interfaces.split(",")) - {"embedded", "baseline"})

@@ -1,0 +1,1 @@
+"""Each feature through each interface that offers it. ``features.py`` has the rows, and ``callers/`` the columns."""

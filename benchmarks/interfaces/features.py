@@ -1,0 +1,121 @@
+"""The rows of the table. Each prepares one call, and gives its argument and the answer that it must get."""
+
+import json
+from collections.abc import Awaitable, Callable
+from typing import Any, NamedTuple
+
+from benchmarks.interfaces.states import LEADER, RARE, State, error_of
+from fencepost import Wait
+
+MANY, REDRIVEN, LISTED, PAGE = 10_000, 500, 100_000, 50
+"""How many commands or records a feature takes, unless the state is smaller."""
+
+Call = tuple[Any, Any]
+
+
+class Feature(NamedTuple):
+    title: str
+    state: str
+    method: str
+    prepare: Callable[[State], Call | Awaitable[Call]]
+    count: int = 0
+    """The most that its title stands for. A feature without a count is quick, and is called several times."""
+
+    def title_at(self, size: int) -> str:
+        return self.title.format(f"{min(self.count, size):,}")
+
+
+def look_up(state: State) -> Call:
+    row = state.random.choice(state.samples)
+    return row["id"], "failed" if error_of(row) else "succeeded"
+
+
+def group(state: State, field: str) -> Call:
+    name = state.random.choice(state.samples)[field]
+    return {field: name}, state.groups[name]
+
+
+def first(state: State) -> Call:
+    return {"limit": min(LISTED, state.size)}, min(LISTED, state.size)
+
+
+def submit_many(state: State) -> Call:
+    rows = [state.command(failing=0.01) for _ in range(min(MANY, state.size))]
+    return {"rows": rows, "file": state.file(map(json.dumps, rows))}, sum(not error_of(row) for row in rows)
+
+
+async def cancel(state: State) -> Call:
+    count = min(MANY, state.size)
+    await state.client.pause("paused")
+    await state.submit((state.command() for _ in range(count)), "paused", Wait.COMMITTED)
+    return {"resource": "paused", "state": "committed"}, count
+
+
+async def redrive(state: State) -> Call:
+    count, prefix = min(REDRIVEN, state.size), state.name()
+    await state.submit(state.command(1, prefix) for _ in range(count))
+    return {"search": prefix, "state": "failed"}, count
+
+
+def append(state: State) -> Call:
+    state.appended += 1
+    return state.record(), state.size + state.appended
+
+
+def append_many(state: State) -> Call:
+    lines = [state.record()["data"] for _ in range(min(MANY, state.size))]
+    state.appended += len(lines)
+    return {"lines": lines, "file": state.file(lines)}, state.size + state.appended
+
+
+def propose_many(state: State) -> Call:
+    return [state.record() for _ in range(min(MANY, state.size))], min(MANY, state.size)
+
+
+def query(state: State) -> Call:
+    row = state.random.choice(state.samples)
+    return row["id"], [row["data"]]
+
+
+def backup(state: State) -> Call:
+    return str(state.cluster.folder / "backup"), True
+
+
+def transfer(state: State) -> Call:
+    return {"plain": str(state.cluster.folder / "plain.db"), "out": state.path()}, True
+
+
+# The features that only read come first for each state, since they rely on what it was filled with.
+FEATURES = {
+    "start": Feature("Start of the program", "commands", "start", lambda _: (None, True)),
+    "status": Feature("Status", "commands", "status", lambda _: (None, LEADER)),
+    "health": Feature("Health or metrics", "commands", "health", lambda _: (None, True)),
+    "look-up": Feature("Look up a command", "commands", "look_up", look_up),
+    "newest": Feature(
+        f"List the newest {PAGE}", "commands", "find", lambda _: ({"newest_first": True, "limit": PAGE}, PAGE)
+    ),
+    "list": Feature("List {}", "commands", "list_many", first, LISTED),
+    "since": Feature("Filter by time", "commands", "find", lambda state: ({"since": state.since}, RARE), 1),
+    "lane": Feature("Filter by lane", "commands", "find", lambda state: group(state, "lane"), 1),
+    "error": Feature("Filter by error", "commands", "find", lambda _: ({"error": "Frozen"}, RARE), 1),
+    "prefix": Feature("Filter by prefix", "commands", "find", lambda _: ({"search": "refund-"}, RARE), 1),
+    "backup": Feature("Back up the commands", "commands", "backup", backup, 1),
+    "submit": Feature("Submit one", "commands", "submit", lambda state: (state.command(), "succeeded")),
+    "wait": Feature("Submit one, and wait later", "commands", "wait", lambda state: (state.command(), "succeeded")),
+    "submit-many": Feature("Submit {}", "commands", "submit_many", submit_many, MANY),
+    "cancel": Feature("Cancel {}", "commands", "cancel", cancel, MANY),
+    "redrive": Feature("Redrive {}", "commands", "redrive", redrive, REDRIVEN),
+    "lock": Feature("Take and release a lock", "commands", "lock", lambda state: (state.name(), True)),
+    "tail": Feature(f"Read the newest {PAGE}", "log", "read", lambda _: ({"backwards": True, "limit": PAGE}, PAGE)),
+    "stream": Feature("Read a stream", "log", "read", lambda state: group(state, "stream")),
+    "read": Feature("Read {} records", "log", "read_many", first, LISTED),
+    "follow": Feature("Follow {} records", "log", "follow", lambda state: (first(state)[1],) * 2, LISTED),
+    "log-backup": Feature("Back up the log", "log", "backup", backup, 1),
+    "append": Feature("Append one", "log", "append", append),
+    "append-many": Feature("Append {}", "log", "append_many", append_many, MANY),
+    "query": Feature("Read a machine's row", "store", "query", query),
+    "export": Feature("Export a machine", "store", "export", transfer, 1),
+    "import": Feature("Import a machine", "store", "import_", transfer, 1),
+    "propose": Feature("Propose one", "store", "propose", lambda state: (state.record(), 1)),
+    "propose-many": Feature("Propose {}", "store", "propose_many", propose_many, MANY),
+}

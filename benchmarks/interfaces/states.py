@@ -1,0 +1,160 @@
+"""The three clusters, and the seeded inputs that fill them."""
+
+import json
+import os
+import random
+import sqlite3
+import sys
+from collections import Counter
+from collections.abc import AsyncIterator, Iterable, Iterator
+from contextlib import asynccontextmanager, closing
+from datetime import UTC, datetime
+from itertools import batched
+from pathlib import Path
+from typing import Any
+
+from benchmarks.interfaces.callers.client import command_of
+from benchmarks.interfaces.callers.embedded import SCHEMA
+from benchmarks.interfaces.timing import BATCH
+from benchmarks.snapshots import having_run, write_snapshot
+from fencepost import Client, FencepostError, Wait
+from fencepost.api.cluster import TransferLeader
+from fencepost.client.command import converted
+from fencepost.jepsen.rigs.nodes import LocalCluster
+from fencepost.server.config.cluster_files import HTTP_PORT_OFFSET, client_address
+
+LEADER, EMBEDDED = "n1", "n3"
+RARE = 20
+"""How many commands each filter finds, and about how many a lane or a stream has."""
+RESOURCE = """
+[resources.{0}]
+kind = "sqlite"
+path = "{0}.db"
+schema = '''CREATE TABLE IF NOT EXISTS entries(
+    cents CONSTRAINT overdrawn CHECK (cents > 0), memo CONSTRAINT frozen CHECK (memo != 'frozen'))'''
+effects.credit.sql = "INSERT INTO entries VALUES (:cents, :memo)"
+"""
+DEFINITIONS = {
+    "commands": '[outbox]\nretention = "0s"\nretention_count = 0\n'
+    + RESOURCE.format("ledger")
+    + RESOURCE.format("paused"),
+    "log": "[log]\n",
+    "store": "",
+}
+
+Row = dict[str, Any]
+
+
+def error_of(row: Row) -> str:
+    """What SQLite says to this command, which is nothing if it succeeds."""
+    broken = "overdrawn" if not row["payload"]["cents"] else "frozen" if row["payload"]["memo"] == "frozen" else ""
+    return broken and f"CHECK constraint failed: {broken}"
+
+
+class State:
+    """A running cluster, and what the benchmark knows of its contents."""
+
+    def __init__(self, cluster: LocalCluster, client: Client, size: int, seed: int) -> None:
+        self.cluster, self.client, self.size, self.random = cluster, client, size, random.Random(seed)
+        self.url = f"http://{client_address(cluster.peers[LEADER], HTTP_PORT_OFFSET)}"
+        self.groups = Counter[str]()
+        """The size of each lane or stream."""
+        self.samples: list[Row] = []
+        self.since, self.appended = datetime.now(UTC).isoformat(), 0
+        self._letters = self.random.randbytes(4096).hex()
+
+    def name(self) -> str:
+        return self.random.randbytes(self.random.randint(8, 18)).hex()
+
+    def path(self) -> str:
+        return str(self.cluster.folder / self.name())
+
+    def file(self, lines: Iterable[str]) -> str:
+        Path(path := self.path()).write_text("".join(f"{line}\n" for line in lines))
+        return path
+
+    def group(self) -> str:
+        return f"account-{self.random.randrange(self.size // RARE + 1)}"
+
+    def payload(self, failing: float = 0.0) -> Row:
+        """Most have about a hundred bytes, and a few have some thousand."""
+        start, length = self.random.randrange(4096), min(int(self.random.lognormvariate(4, 1.2)), 4096)
+        cents = 0 if self.random.random() < failing else self.random.randint(1, 10**6)
+        return {"cents": cents, "memo": self._letters[start : start + length]}
+
+    def command(self, failing: float = 0.0, prefix: str = "") -> Row:
+        return {"id": prefix + self.name(), "lane": self.group(), "payload": self.payload(failing)}
+
+    def record(self) -> Row:
+        return {"id": self.name(), "stream": self.group(), "data": json.dumps(self.payload(), separators=(",", ":"))}
+
+    async def submit(self, rows: Iterable[Row], resource: str = "ledger", wait: Wait = Wait.DONE) -> None:
+        commands = (command_of(row, resource) for row in rows)
+        async for _, answer in self.client.submit_many(commands, wait=wait, window=2000):
+            if isinstance(answer, FencepostError):
+                raise answer
+
+    def _noted(self, rows: Iterable[Row], group: str) -> Iterator[Row]:
+        share = 1000 / self.size
+        for row in rows:
+            self.groups[row[group]] += 1
+            if self.random.random() < share:
+                self.samples.append(row)
+            yield row
+
+    def write_older_commands(self) -> None:
+        """They are given to the nodes as a snapshot, because submitting a million would take minutes.
+
+        One in a hundred has failed, and a few have a rare error or a rare prefix.
+        """
+
+        def row(number: int) -> Row:
+            made = self.command(0.01, "refund-" if number in refunds else "")
+            return made | {"payload": {"cents": 1, "memo": "frozen"}} if number in frozen else made
+
+        older = range(self.size - RARE)
+        refunds, frozen = map(set, batched(self.random.sample(older, 2 * RARE), RARE, strict=False))
+        rows = self._noted(map(row, older), "lane")
+        state = having_run((converted(command_of(each)), error_of(each)) for each in rows)
+        for node in self.cluster.nodes:
+            write_snapshot(self.cluster.folder / f"{node}.toml", state)
+
+    async def fill_commands(self) -> None:
+        await self.submit(self._noted((self.command() for _ in range(RARE)), "lane"))
+
+    async def fill_log(self) -> None:
+        log = self.client.log()
+        for rows in batched(self._noted((self.record() for _ in range(self.size)), "stream"), 4 * BATCH, strict=False):
+            await log.append(*(row["data"].encode() for row in rows), stream=[row["stream"] for row in rows])
+
+    async def fill_store(self) -> None:
+        """The file plain.db gets the same rows."""
+        with closing(sqlite3.connect(self.cluster.folder / "plain.db")) as plain, plain:
+            plain.execute("PRAGMA cache_size = -500000")
+            plain.execute(SCHEMA)
+            for rows in batched(
+                self._noted((self.record() for _ in range(self.size)), "stream"), 4 * BATCH, strict=False
+            ):
+                pairs = [(row["id"], row["data"]) for row in rows]
+                await self.client.propose(pairs, id=self.name())
+                plain.executemany("INSERT INTO store VALUES (?, ?)", pairs)
+
+
+@asynccontextmanager
+async def filled(name: str, folder: Path, size: int, seed: int) -> AsyncIterator[State]:
+    """One follower is an embedded node. The others are ``fencepost node start``, unless they need the store's code."""
+    program = (sys.executable, "-m", "benchmarks.interfaces.callers.embedded", str(os.getpid()), name)
+    commands = dict.fromkeys(("n1", "n2", "n3") if name == "store" else (EMBEDDED,), program)
+    async with (
+        LocalCluster(folder, definitions=DEFINITIONS[name], commands=commands, http=True) as cluster,
+        cluster.client(timeout_s=120) as client,
+    ):
+        state = State(cluster, client, size, seed)
+        if name == "commands":
+            state.write_older_commands()
+        cluster.start()
+        if (await cluster.all_ready(within_s=120))["node_id"] != LEADER:
+            await client.ask(TransferLeader(LEADER))
+        await getattr(state, f"fill_{name}")()
+        await cluster.all_ready(within_s=120)
+        yield state
