@@ -13,12 +13,11 @@ came later, so the cluster is held, unless it is a drill.
 
 import os
 import shutil
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 from typing import NamedTuple
-
-import google_crc32c
 
 from ...base.drills import DRILL_ORIGIN
 from ...base.errors import ConfigurationError, DirectoryOccupied
@@ -139,7 +138,7 @@ def restore_directory(
     with NewDirectory(path, disk, entropy) as new:
         made = new.found(
             file.label.snapshot._replace(configuration=configuration),
-            lambda: backup_contents(new.disk, file),  # Verifies the checksum.
+            backup_contents(new.disk, file),  # Verifies the checksum.
             cluster_id=file.label.cluster_id,
             incarnation=incarnation,
             node_id=node_id,
@@ -192,7 +191,7 @@ class NewDirectory(ExitStack):
     def found(
         self,
         snapshot: Snapshot,
-        contents: Callable[[], Iterator[bytes]],
+        contents: Iterator[bytes],
         *,
         cluster_id: str,
         incarnation: int,
@@ -201,35 +200,42 @@ class NewDirectory(ExitStack):
         read_state: Callable[[Iterator[bytes]], object],
         source: Path | None = None,
     ) -> Restored:
-        """``source`` is the backup that has the contents. Without one, they are read twice, first to measure them."""
+        """``source`` is the backup that has the contents. Without one, they have no volumes, and any size."""
         self._claim()
         disk, root = self.disk, self._root
         identity = Identity(cluster_id, incarnation, node_id, self._entropy(16).hex(), snapshot.configuration.voters)
         identity = identity._replace(origin=origin)
-        label = snapshot if source else _measured(snapshot, contents())
 
         def fill() -> None:
-            draft = Draft(disk, root / SNAPSHOTS / WRITING, label, identity.owner)
-            receiver = SnapshotReceiver(draft, VolumeFiles(disk, root / SNAPSHOTS))
-            for part in contents():
-                receiver.append(part)
-            if not receiver.complete:
-                raise damaged(source or root / WORK, "its contents do not match its header")
+            nonlocal snapshot
+            draft = Draft(disk, root / SNAPSHOTS / WRITING, snapshot, identity.owner)
+            if source is None:
+                write_behind(draft.append, contents)
+            else:
+                receiver = SnapshotReceiver(draft, VolumeFiles(disk, root / SNAPSHOTS))
+                for part in contents:
+                    receiver.append(part)
+                if not receiver.complete:
+                    raise damaged(source, "its contents do not match its header")
             written = draft.publish()
+            snapshot = snapshot if source else written.label
             self._remove_work()
             # Read the copy back: the disk may have corrupted it.
             verify(disk, written)
             read_state(verified(disk, written))
 
         format_directory(disk, root, identity, self._entropy, marker=RESTORING, fill=fill)
-        return Restored(root, identity, label)
+        return Restored(root, identity, snapshot)
 
 
-def _measured(snapshot: Snapshot, contents: Iterator[bytes]) -> Snapshot:
-    size_bytes = checksum = 0
-    for part in contents:
-        size_bytes, checksum = size_bytes + len(part), google_crc32c.extend(checksum, part)
-    return snapshot._replace(size_bytes=size_bytes, checksum=checksum)
+def write_behind(write: Callable[[bytes], object], parts: Iterable[bytes]) -> None:
+    """Write the parts in order on another thread, so that the disk works while the next ones are hashed.
+
+    A few parts may still be written after one has failed, so the file must be thrown away if this raises.
+    """
+    with ThreadPoolExecutor(1, "fencepost-write") as thread:
+        for _ in thread.map(write, parts, buffersize=4):
+            pass
 
 
 def _origin(label: BackupLabel) -> str:

@@ -86,7 +86,7 @@ def import_(session: Session, file: Path, directory: Path | None, dry_run: bool,
             session.render.warning(note)
         made = new.found(
             label,
-            lambda: first_contents(path),
+            first_contents(path),
             cluster_id=options["cluster_id"],
             incarnation=options["incarnation"] or FIRST_INCARNATION + 1,
             node_id=options["node"],

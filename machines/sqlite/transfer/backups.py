@@ -15,6 +15,7 @@ from ....raft.core.entry import EntryKind
 from ....raft.node.apply.cluster import ClusterMachine
 from ....raft.node.snapshot_format import decode_snapshot, skip
 from ....storage.backup.files import BackupFile, damaged, verified_backup
+from ....storage.backup.restore import write_behind
 from ....storage.disk import Disk, RealDisk
 from ...applying.snapshot_head import decode_head
 from ..files import APPLICATION_ID
@@ -59,7 +60,7 @@ def _looks_ours(start: bytes) -> bool:
 
 def _write(path: Path, chunks: Iterable[bytes]) -> Path:
     with path.open("wb") as file:
-        file.writelines(chunks)
+        write_behind(file.write, chunks)
     return path
 
 

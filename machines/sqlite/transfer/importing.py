@@ -67,6 +67,7 @@ class Import:
         path = self._folder_for(self.size_bytes) / "database"
         with working(f"copying {self._original.name}", path.parent.parent):
             with closing(PlainDatabase(self._source, self._on_connect)) as db:
+                db.execute("PRAGMA synchronous = OFF")  # The copy inherits this. Only the snapshot must be durable.
                 db.compact_into(path, "INCREMENTAL")
             self._original.check_unchanged()
             if self._source.parent == path.parent:

@@ -11,6 +11,8 @@ from ..tables import quoted
 from .plain import PlainDatabase
 
 DAMAGE_LISTED_MAX = 10
+INDEX_CACHE_BYTES = 128 << 20
+"""The check looks each row up in every index. With SQLite's small cache, most lookups would read a page again."""
 HEADER_BYTES = 100
 MAGIC = b"SQLite format 3\0"
 
@@ -82,6 +84,8 @@ def _is_about_meaning(error: sqlite3.Error) -> bool:
 def _run(db: PlainDatabase, found: Integrity, pragma: str, *, may_be_stale: bool) -> None:
     computed, collated, generated = _computed_parts(db)
     unknown = set()
+    if db.value("SELECT count(*) FROM sqlite_master WHERE type = 'index'"):
+        db.execute(f"PRAGMA cache_size = {-INDEX_CACHE_BYTES // 1024}")
     # An index that cannot be checked gives a line for each row, so SQLite must not stop at some number of lines.
     with closing(db.execute(f"PRAGMA {pragma}({2**31 - 1})")) as lines:
         for (line,) in lines:

@@ -20,7 +20,7 @@ from fencepost.base.errors import (
 from fencepost.raft.core.configuration import Configuration
 from fencepost.raft.core.entry import HardState
 from fencepost.storage.backup.files import BackupDraft, backup_contents, read_backup
-from fencepost.storage.backup.restore import restore_directory, restored_configuration
+from fencepost.storage.backup.restore import restore_directory, restored_configuration, write_behind
 from fencepost.storage.disk import Disk
 from fencepost.testing.virtual.files.disk import SimDisk
 
@@ -307,3 +307,17 @@ def test_concurrent_backups_to_one_path_never_leave_a_partial_file_at_that_path(
     second.append(CONTENTS[100:])
     second.publish()
     assert read_all(disk) == CONTENTS
+
+
+@pytest.mark.parametrize("failing", [0, 9, 19])
+def test_writing_behind_keeps_the_order_and_raises_for_any_part_that_fails(failing: int) -> None:
+    parts, written = [bytes([number]) for number in range(20)], []
+
+    def write(part: bytes) -> None:
+        if part == parts[failing]:
+            raise OSError(errno.ENOSPC, "full")
+        written.append(part)
+
+    with pytest.raises(OSError, match="full"):
+        write_behind(write, parts)
+    assert written[:failing] == parts[:failing]
