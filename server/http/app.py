@@ -15,7 +15,7 @@ from ...transport.http.port import CONNECTIONS_MAX, HttpPort
 from ...transport.http.probes import Probes
 from ..config.configured_node import ConfiguredNode
 from ..config.doors import door_of
-from . import cluster, commands, losses, openapi, page, resources, scopes
+from . import cluster, commands, losses, openapi, page, resources, scopes, selection
 from .backend import REQUESTS_MAX, Backend
 from .callers import Callers
 from .followers import FOLLOWERS_MAX
@@ -28,7 +28,7 @@ from .view import ProbeView
 
 ROUTES = tuple(
     route
-    for part in (commands, resources, cluster, losses, scopes, records, cursors, deliveries)
+    for part in (commands, selection, resources, cluster, losses, scopes, records, cursors, deliveries)
     for route in part.ROUTES
 )
 _ROUTES_BY_PATH = {

@@ -130,6 +130,7 @@ class ListQuery(ReadQuery, frozen=True):
     resource: str | None = None
     effect: str | None = None
     lane: str | None = None
+    prefix: Annotated[str, Meta(description="The start of the id.")] | None = None
     search: Annotated[str, Meta(description="A part of the id.")] | None = None
     error: Annotated[str, Meta(description="A part of the error, in any letter case.")] | None = None
     since: Annotated[QueryTime, Meta(description="Submitted at this time or later.")] | None = None
@@ -303,10 +304,13 @@ async def list_commands(call: ApiRequest) -> Any:
     named: dict[str, Any] = {"state": None, "states": query.state, "after_index": query.cursor, **times}
     # The query has UNSET in place of None, because msgspec would accept "null" for None.
     named["scheduled"] = None if query.scheduled is UNSET else query.scheduled
+    # A leader of an earlier release ignores the prefix. So it is also searched for, and checked here.
+    named["search"] = query.search or query.prefix
     request = api.ListCommands.parse(await call.parameters() | named)
     page = await call.session.ask(request)
     cursor = str(page.next_after) if page.next_after else None
-    return CommandList(page.commands, cursor, read=page.read)
+    rows = [row for row in page.commands if row.id.startswith(query.prefix or "")]
+    return CommandList(rows, cursor, read=page.read)
 
 
 def query_time_ns(text: str | None) -> int:

@@ -5,6 +5,7 @@ const TOKEN_KEY = `fencepost-token:${BASE.pathname}`;
 const READ_TIMEOUT_MS = 4000;
 const ACTION_TIMEOUT_MS = 35000;
 const SCANS_MAX = 20;
+export const LIST_ROWS_MAX = 1000;
 const INDENTS_MAX = 16; // Without a limit, a deeply nested megabyte would grow to hundreds.
 
 /** The bearer token lasts as long as the tab. Client certificates are the browser's business. */
@@ -43,7 +44,7 @@ export async function getCommands(path, query, cursor, limit) {
   const rows = [];
   // A node scans a bounded number of commands per request, so a short page need not be the last.
   for (let scan = 0; scan < SCANS_MAX && rows.length < limit && cursor !== null; scan += 1) {
-    const page = await get(path, { ...query, cursor, limit: limit - rows.length });
+    const page = await get(path, { ...query, cursor, limit: Math.min(limit - rows.length, LIST_ROWS_MAX) });
     rows.push(...page.commands);
     cursor = page.next_cursor;
   }

@@ -9,6 +9,7 @@ import { lag } from "./health.js";
 import { hold, loadPreview } from "./hold.js";
 import { log } from "./log.js";
 import { loadMachine, machine } from "./machine.js";
+import { failures } from "./replaced.js";
 import { resources, sources } from "./resources.js";
 import { lanes, leaderships, loadEvents, recentEvents } from "./timeline.js";
 
@@ -16,14 +17,15 @@ const SAMPLES_KEPT = 120;
 const MODES = { observe: "counts writes without a token", enforce: "refuses writes without a token" };
 const samples = [];
 
-/** Records one refresh for the sparklines. */
-export function sample(cluster) {
+/** Records one refresh for the sparklines. Counting failures takes requests, so that waits until they are shown. */
+export function sample(cluster, isShown) {
   const { best } = cluster;
   const now = { at: performance.now() / 1000, commands: best.outbox.operations + best.outbox.forgotten };
   const before = samples.at(-3) ?? samples[0];
   now.rate = before ? Math.max(0, now.commands - before.commands) / (now.at - before.at) : null;
   for (const field of ["pending", "in_doubt", "dead"]) now[field] = sum(cluster.resources, field);
   now.pending -= sum(cluster.resources, "scheduled");
+  now.failed = isShown ? failures(cluster).open : null;
   if (samples.push(now) > SAMPLES_KEPT) samples.shift();
 }
 
@@ -51,7 +53,8 @@ const overview = (cluster, { events, preview, program }, showsAll) => [
     figure("Commands per second", "rate", {}),
     figure("Pending", "pending", { state: "pending" }),
     figure("In doubt", "in_doubt", { state: "in-doubt" }, "warn"),
-    figure("Dead letters", "dead", { state: "dead" }, "bad"))),
+    figure("Dead letters", "dead", { state: "dead" }, "bad"),
+    figure("Failed", "failed", { state: "failed" }, "bad"))),
   section("Nodes", h("div.nodes", cluster.nodes.map((each) => node(each, cluster))),
     // A leadership is recorded with its claims, so during a hold the latest is one of the old cluster.
     events && !cluster.held && lanes(cluster, events)),

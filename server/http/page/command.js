@@ -27,10 +27,12 @@ export const commandView = {
   ],
 };
 
-function notices({ state, error, explanation, waiting_reason: reason, may_have_been_applied: unsure }) {
+function notices(command) {
+  const { state, error, explanation, waiting_reason: reason, may_have_been_applied: unsure, replaced_by: by } = command;
   return h("div",
+    by && h("p.notice.accent", h("b", "Replaced by "), commandLink(by), ". This command will never be executed."),
     (explanation || reason) && h("p.notice.accent", h("b", "Not finished: "), explanation || reason),
-    error && h("p.notice.bad", h("b", "Last error: "), error),
+    error && h(`p.notice.${by ? "" : "bad"}`, h("b", "Last error: "), error),
     unsure && state !== "succeeded"
       && h("p.notice.warn", "An attempt may have taken effect. Check the resource before you act."));
 }

@@ -1,14 +1,14 @@
 // The list of commands: counts by state, filters, and a selection for bulk actions.
 
-import { announce, mayOperate } from "./actions.js";
-import { getCommands } from "./api.js";
-import { ACTIVE, bulkActions } from "./decisions.js";
+import { LIST_ROWS_MAX, getCommands } from "./api.js";
+import { ACTIVE, DECIDABLE } from "./decisions.js";
 import {
   STATE_TONES, code, commandLink, count, duration, empty, h, href, link, muted, shorten, stateBadge, sum, table, time,
 } from "./dom.js";
+import { failures } from "./replaced.js";
+import { checkbox, selectionControls } from "./selection.js";
 
 const PAGE_ROWS = 50;
-const SELECTED_MAX = 1000;
 const PENDING = [...ACTIVE, "in-doubt"];
 /** The tabs that are not states, and their filters. */
 const GROUPS = new Map([
@@ -17,44 +17,68 @@ const GROUPS = new Map([
 ]);
 const RECENT_MINUTES = { "5 minutes": 5, hour: 60, day: 1440 };
 
-/** The selected rows by id. The list is not refreshed while there are any. */
-export const selection = new Map();
-
-function find(cluster, { search, state, resource, effect, lane, error, since, until, cursor }, limit) {
+/** Without a state among the filters, this lists the states in `otherwise`, or else all. */
+async function find(cluster, filters, cursor, limit, otherwise) {
+  const { prefix, search, state, resource, effect, lane, error, since, until } = filters;
   const query = {
-    search, resource, effect, lane, error, since, until,
-    state, order: "newest", consistency: cluster.consistency, ...GROUPS.get(state),
+    // A pasted id often has spaces around it. An id that really has them also contains the rest.
+    prefix, search: search?.trim() || search, resource, effect, lane, error, since, until,
+    state: state || otherwise, order: "newest", consistency: cluster.consistency, ...GROUPS.get(state),
   };
-  return getCommands("commands", query, cursor, limit);
+  const page = await getCommands("commands", query, cursor, limit);
+  for (const row of page.rows) row.incarnation = cluster.best.incarnation;
+  return page;
 }
 
 export const commandsView = {
-  load: (cluster, query) => find(cluster, query, PAGE_ROWS),
+  /** Adds the `query` that the page answers, and the `filters` that have found its rows. */
+  async load(cluster, query) {
+    const { cursor, ...filters } = query;
+    let page = await find(cluster, filters, cursor, PAGE_ROWS);
+    // Without its spaces a prefix can match other ids, so they are dropped only if nothing has them.
+    if (!page.rows.length && !cursor && filters.prefix?.trim() && filters.prefix.trim() !== filters.prefix) {
+      filters.prefix = filters.prefix.trim();
+      page = await find(cluster, filters, cursor, PAGE_ROWS);
+    }
+    return { ...page, query, filters };
+  },
 
-  render: (cluster, page, { cursor, ...filters }) => [
-    h("h1", "Commands"),
-    stateCounts(cluster, filters),
-    filterForm(cluster, filters),
-    page && h("div.list", page.rows.length ? list(cluster, page.rows)
-      : empty(page.cursor ? "No match so far. Older commands have not been searched." : "No commands found.")),
-    h("div.buttons",
-      cursor && link("Newest", "commands", filters),
-      page?.cursor && link("Older", "commands", { ...filters, cursor: page.cursor })),
-    selection.size > 0 && selectionBar(cluster, filters, Boolean(cursor || page?.cursor)),
-  ],
+  render(cluster, page, query) {
+    const { cursor, ...filters } = query;
+    const isOutdated = page?.query !== query;
+    const used = isOutdated ? filters : page.filters;
+    const findMore = (after) => find(cluster, used, after, LIST_ROWS_MAX, DECIDABLE);
+    return [
+      h("h1", "Commands"),
+      stateCounts(cluster, filters),
+      filterForm(cluster, filters),
+      h("small", used.prefix !== filters.prefix && "No match has the spaces that you typed, so they are ignored."),
+      page && [
+        Boolean(page.rows.length || page.cursor) && selectionControls(cluster, page.rows, isOutdated, findMore),
+        h("div.list", page.rows.length ? list(cluster, page.rows, isOutdated)
+          : empty(page.cursor ? "No match so far. Older commands have not been searched." : "No commands found.")),
+      ],
+      h("div.buttons",
+        cursor && link("Newest", "commands", filters),
+        page?.cursor && link("Older", "commands", { ...used, cursor: page.cursor })),
+    ];
+  },
 };
 
-function stateCounts({ resources, held }, { state = "", ...filters }) {
+function stateCounts(cluster, { state = "", ...filters }) {
+  const { resources, held } = cluster;
   const shown = resources.filter((each) => each.name === (filters.resource ?? each.name));
   const counted = shown.map((each) => each.states);
   const scheduled = sum(shown, "scheduled");
   const known = counted.length > 0;
+  const { open, replaced } = failures(cluster, shown);
   const tab = (name, states, extra = 0) => {
     const total = known ? states.reduce((all, each) => all + sum(counted, each), extra) : null;
     const address = href("commands", name ? { ...filters, state: name } : filters);
-    return h(`a.card.${total ? STATE_TONES[name] ?? "" : ""}`,
+    const isFailed = name === "failed";
+    return h(`a.card.${(isFailed ? open : total) ? STATE_TONES[name] ?? "" : ""}`,
       { href: address, "aria-current": name === state && "true" },
-      h("b", count(total)), " ", muted(name || "all"));
+      h("b", count(total)), " ", muted(name || "all", isFailed && replaced > 0 && ` (${count(replaced)} replaced)`));
   };
   const states = Object.keys(STATE_TONES);
   return h("div",
@@ -81,6 +105,7 @@ function filterForm({ resources }, filters) {
   const ago = (minutes) => new Date(1000 * Math.floor(Date.now() / 1000 - 60 * minutes)).toISOString();
   return h("form.filters", { role: "search" },
     h("input", { type: "hidden", name: "state", value: filters.state }),
+    input("Id starts with", "prefix"),
     input("Id contains", "search"),
     input("Error contains", "error"),
     h("label", "Resource", h("select", { name: "resource" },
@@ -95,58 +120,19 @@ function filterForm({ resources }, filters) {
       (since || until) && link("Any time", "commands", anyTime)));
 }
 
-function select(rows, selected) {
-  for (const row of rows) {
-    if (selected) selection.set(row.id, row);
-    else selection.delete(row.id);
-  }
-  dispatchEvent(new Event("selected"));
-}
-
-const clearSelection = () => select([...selection.values()], false);
-
-function list(cluster, rows) {
-  const box = (label, covered) => mayOperate(cluster) && h("input", {
-    type: "checkbox",
-    "aria-label": label,
-    checked: covered.every((row) => selection.has(row.id)),
-    onclick: ({ target }) => select(covered, target.checked),
-  });
-  return [
-    mayOperate(cluster) && h("label.choice.all", box(null, rows), muted("Select this page")),
-    table(rows, {
-      "Id.wide": (row) => h("div.choice", box(`Select ${row.id}`, [row]),
-        h("div", commandLink(row.id), row.follows && h("small", "Follow-up of ", commandLink(row.follows)),
-          row.error && h("small", shorten(row.error)))),
-      State: (row) => [
-        stateBadge(row),
-        row.scheduled && h("small", "scheduled for ", time(row.not_before_ns)),
-        Boolean(row.cancel_asked_ns) && row.state !== "cancelled" && h("small", "cancel requested"),
-      ],
-      "Effect.whole": (row) => [muted(row.resource, " / "), row.effect],
-      Submitted: (row) => time(row.submitted_ns),
-      Lane: (row) => code(row.lane),
-      "Attempts.number": (row) => count(row.attempt),
-      "Took.number": (row) => row.finished_ns && duration((row.finished_ns - row.submitted_ns) / 1e9),
-    }),
-  ];
-}
-
-function selectionBar(cluster, filters, hasOtherPages) {
-  async function selectAll() {
-    const address = location.hash;
-    try {
-      const { rows, cursor } = await find(cluster, filters, SELECTED_MAX);
-      if (address !== location.hash) return;
-      if (cursor) announce(`At most ${count(SELECTED_MAX)} can be selected. Narrow the filters.`);
-      else select(rows, true);
-    } catch (error) {
-      announce(error.message);
-    }
-  }
-  return h("div.card.selection", { role: "group", "aria-label": "Selection" },
-    h("b", `${count(selection.size)} selected`),
-    hasOtherPages && h("button", { onclick: selectAll }, "Select all matches"),
-    h("button", { onclick: clearSelection }, "Clear"),
-    h("div.buttons", bulkActions(cluster, [...selection.values()], clearSelection)));
-}
+const list = (cluster, rows, isOutdated) => table(rows, {
+  "Id.wide": (row) => h("div.choice", checkbox(cluster, `Select ${row.id}`, [row], isOutdated),
+    h("div", commandLink(row.id), row.follows && h("small", "Follow-up of ", commandLink(row.follows)),
+      row.replaced_by ? h("small", "Replaced by ", commandLink(row.replaced_by))
+        : row.error && h("small", shorten(row.error)))),
+  State: (row) => [
+    stateBadge(row),
+    row.scheduled && h("small", "scheduled for ", time(row.not_before_ns)),
+    Boolean(row.cancel_asked_ns) && row.state !== "cancelled" && h("small", "cancel requested"),
+  ],
+  "Effect.whole": (row) => [muted(row.resource, " / "), row.effect],
+  Submitted: (row) => time(row.submitted_ns),
+  Lane: (row) => code(row.lane),
+  "Attempts.number": (row) => count(row.attempt),
+  "Took.number": (row) => row.finished_ns && duration((row.finished_ns - row.submitted_ns) / 1e9),
+});

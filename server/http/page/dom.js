@@ -1,7 +1,7 @@
 // Elements and formats. Strings only ever become text nodes or attribute values, never markup.
 
 const SVG = new Set(["svg", "polyline"]);
-const HANDLERS = ["onclick", "onsubmit"];
+const HANDLERS = ["onclick", "onkeydown", "onsubmit"];
 
 /** h("a.muted", {href}, ...children). The attributes are optional; null, undefined and false are left out. */
 export function h(selector, ...children) {
@@ -57,7 +57,8 @@ export const STATE_TONES = {
   committed: "", dispatched: "accent", "retry-wait": "warn", "in-doubt": "warn",
   succeeded: "good", failed: "bad", dead: "bad", cancelled: "",
 };
-export const stateBadge = ({ state }) => badge(state, STATE_TONES[state] ?? "warn");
+export const stateBadge = ({ state, replaced_by: successor }) =>
+  (successor ? badge("replaced") : badge(state, STATE_TONES[state] ?? "warn"));
 export const section = (title, ...children) => h("section", h("h2", title), children);
 export const empty = (...children) => h("p.card.empty", children);
 export const href = (view, query) => `#${view}?${new URLSearchParams(query)}`;

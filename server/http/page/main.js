@@ -3,7 +3,7 @@
 import { credential, get } from "./api.js";
 import { clusterView, sample } from "./cluster.js";
 import { commandView } from "./command.js";
-import { commandsView, selection } from "./commands.js";
+import { commandsView } from "./commands.js";
 import { badge, code, h, href, muted, problem, time, update } from "./dom.js";
 import { assess } from "./health.js";
 import { heldNotice } from "./hold.js";
@@ -11,6 +11,7 @@ import { cursorsView } from "./log.js";
 import { lossesView } from "./losses.js";
 import { recordsView } from "./records.js";
 import { scopesView } from "./scopes.js";
+import { clearSelection, selection } from "./selection.js";
 
 const POLL_MS = 1000;
 const SLOW_POLL_MS = 10000;
@@ -50,10 +51,14 @@ function poller(load, accept, backoff) {
 
 const refreshCluster = poller(async () => assess(await get("cluster")), (data, error) => {
   if (data && (!cluster || failure || data.leader?.term !== cluster.leader?.term)) refreshView();
+  // A cluster that was restored or founded anew has other commands at the indexes of the selected ones.
+  if (data && cluster && data.best.history.origin !== cluster.best.history.origin) navigate();
   failure = error;
-  if (data) sample(data);
-  if (denied()) cluster = route.data = null;
-  else cluster = data ? { ...data, received: Date.now() } : cluster && { ...cluster, stale: true };
+  if (data) sample(data, route.name === "cluster");
+  if (denied()) {
+    cluster = route.data = null;
+    clearSelection();
+  } else cluster = data ? { ...data, received: Date.now() } : cluster && { ...cluster, stale: true };
 }, 0);
 
 // A search can be expensive for the node, so slow requests are repeated less often.
@@ -132,7 +137,7 @@ function navigate() {
     name: Object.hasOwn(VIEWS, name) ? name : "cluster",
     query: Object.fromEntries(new URLSearchParams(query.join("?"))),
   };
-  selection.clear();
+  clearSelection();
   document.querySelector("dialog").close();
   main.replaceChildren();
   render();
@@ -144,7 +149,7 @@ main.addEventListener("input", ({ target: { form } }) => {
   if (!form?.matches(".filters")) return;
   const valueOf = ({ type, value }) => (type === "datetime-local" ? new Date(value).toJSON() : value);
   route.query = Object.fromEntries([...form.elements].filter(valueOf).map((field) => [field.name, valueOf(field)]));
-  selection.clear();
+  clearSelection();
   route.loaded = false;
   history.replaceState(null, "", href(route.name, route.query));
   render(); // The links on the page carry the filters.

@@ -79,6 +79,11 @@ async def visit(page, site, view, node="n1", **query):
         await sign_in(page, site.operator)
 
 
+async def confirm(page, button):
+    await page.locator("main").get_by_role("button", name=button, exact=True).click()
+    await page.locator("dialog .primary").click()
+
+
 async def shows(page, text, within="body"):
     await expect(page.locator(within)).to_contain_text(text)
 

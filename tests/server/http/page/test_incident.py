@@ -12,7 +12,7 @@ from playwright.async_api import expect
 
 from fencepost import WrongState
 
-from .site import MARKUP, running_site, shows, sign_in, visit
+from .site import MARKUP, confirm, running_site, shows, sign_in, visit
 
 pytestmark = [pytest.mark.endure, pytest.mark.asyncio(loop_scope="module")]
 
@@ -22,11 +22,6 @@ async def site(tmp_path_factory):
     """A cluster whose retry backoff is so long that a command is retried only when an operator asks."""
     async with running_site(tmp_path_factory.mktemp("incident"), backoff="20h") as running:
         yield running
-
-
-async def confirm(page, button, within="main"):
-    await page.locator(within).get_by_role("button", name=button, exact=True).click()
-    await page.locator("dialog .primary").click()
 
 
 async def command(site, name):
@@ -129,7 +124,7 @@ async def test_a_bulk_action_covers_all_pages_and_reports_refusals(page, site):
     await visit(page, site, "commands", state="dead")
     await page.get_by_label("Select this page").check()
     await site.client.call("command.discard", {"id": "letter-1"}, leader=True)
-    await confirm(page, "Discard 2 commands")
+    await confirm(page, "Discard 2 dead letters")
     await shows(page, re.compile("done for 1 of 2.*letter-1.*only a dead letter"), "dialog")
     await site.reaches("letter-2", "failed")
 
@@ -142,20 +137,20 @@ async def test_bulk_redrive_leaves_out_a_command_whose_cancellation_was_requeste
     await visit(page, site, "commands", search="payout-")
     await shows(page, "cancel requested")
     await page.get_by_label("Select this page").check()
-    await confirm(page, "Redrive 1 command")
+    await confirm(page, "Redrive 1 dead letter")
     await shows(page, "done for 1 of 1", "#toast")
     assert (await command(site, "payout-1"))["cancel_asked_ns"]
     await site.reaches("payout-2", "succeeded")
     await site.client.discard("payout-1")
 
 
-async def test_a_failed_command_can_be_sent_again_from_the_page(page, site):
+async def test_a_failed_command_can_be_redriven_from_the_page(page, site):
     site.provider.statuses["lost-route"] = 404
     await site.charge("lost-route")
     await site.reaches("lost-route", "failed")
     del site.provider.statuses["lost-route"]
     await visit(page, site, "command", id="lost-route")
-    await confirm(page, "Resend command")
+    await confirm(page, "Redrive command")
     await site.reaches("lost-route", "succeeded")
 
 
