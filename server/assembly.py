@@ -51,7 +51,7 @@ from ..machines.verdicts.wiring import Verdicts
 from ..outbox.capabilities import Capabilities
 from ..outbox.dispatch.coordinator import EffectsCoordinator
 from ..outbox.dispatch.definition import Definition
-from ..outbox.health.facts import NodeFacts
+from ..outbox.health.node_facts import NodeFacts
 from ..outbox.resource import Resource
 from ..outbox.service.admission import Admission
 from ..outbox.service.change_feed import ChangeFeed
@@ -186,6 +186,7 @@ class WiredNode:
             loop=ports.event_loop,
             permits=self.hold,
         )
+        loop.before_write = self.effects.before_write
         self.effects.redefine(definitions)
         self.effects.replacements.advance(None)  # No call is running yet, so this adds every resource.
         self.transport = loop.transport = ports.transport(self.identity, loop)

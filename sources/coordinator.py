@@ -196,6 +196,9 @@ class SourceCoordinator(LoopObserver):
     def has_delivered(self, name: str) -> bool:
         return name in self._cancellations and bool(self._cancellations[name].read_ns)
 
+    def has_cancellation(self, operation_id: str) -> bool:
+        return any(operation_id in each.notes for each in self._cancellations.values())
+
     def is_unavailable(self, name: str) -> bool:
         return name in self._running and self.relay(name).progress.state == "unavailable"
 

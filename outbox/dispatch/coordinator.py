@@ -181,6 +181,11 @@ class EffectsCoordinator(LoopObserver):
         if self._when_idle and tenure.idle:
             self._notify_idle()
 
+    def before_write(self, proposals: Sequence[tuple[int, bytes]], first_index: int) -> None:
+        """See ``RaftLoop.before_write``."""
+        if self.acting is not None:
+            self.acting.before_write(proposals, first_index)
+
     def delivered(self, operation_id: str, entry_index: int) -> None:
         """See :meth:`UnrecordedAttempts.delivered`."""
         if self._tenure is not None:

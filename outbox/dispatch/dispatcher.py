@@ -28,7 +28,7 @@ from ...base.tracing import has_opentelemetry
 from ..capabilities import Capabilities, capabilities
 from ..resource import Attempt, AttemptOutcome, AttemptStatus, Guarantee, Overrun
 from ..state.cancelling import is_being_cancelled
-from ..state.codec import Dispatch, DispatchRow, Outcome, OutcomeRow
+from ..state.codec import Command, Dispatch, DispatchRow, Outcome, OutcomeRow
 from ..state.command_state import CommandState
 from ..state.record import TERMINAL, CommandRecord
 from ..state.redone import redone_execution
@@ -125,6 +125,10 @@ class Dispatcher:
         self.health = HealthTracker(resource.name, self._cluster_time_ns())
         self._batches: set[Batch] = set()
         """The batches that have started and whose outcomes are not yet applied."""
+        self._unborn: dict[int, Batch] = {}
+        """The batches that were dispatched ``early``, by the indexes of the submissions that are not yet applied."""
+        self._early: list[Batch] = []
+        """Such batches whose dispatch entry has been applied in this turn."""
         name, token = resource.name, authority.token
         self._gathering = gathering = Gathering(context.clock.monotonic_ns)
         self._dispatches = SharedEntries[DispatchRow](
@@ -185,13 +189,15 @@ class Dispatcher:
 
     def pump(self) -> int:
         """Start as many batches as the concurrency allows. Returns the cluster time at which more is due, or 0."""
+        if self._early:
+            self._begin_early()
         # A suspended dispatcher does not wait, because this node may be about to hand over its leadership.
         if not self._suspended and (wait_ns := self._gathering.left_ns()):
             return self._cluster_time_ns() + wait_ns
         # Propose collected outcomes first: the log must have a command's outcome before the next dispatch in its lane.
         self._outcomes.flush()
         queue = self.queue
-        if queue.is_empty or self._suspended or self.paused or self._managed.outgoing or self._context.gate_closed:
+        if queue.is_empty or self._is_stopped:
             return 0
         now, cluster_now = self._context.clock.monotonic_ns(), self._cluster_time_ns()
         queue.wake(cluster_now, self._context.gate.cleared_ns)
@@ -199,12 +205,11 @@ class Dispatcher:
         if now < self._paced_until_ns and queue.may_collect > 0 and not self._context.outcomes_awaited():
             due_ns = cluster_now + self._paced_until_ns - now
             return min(due_ns, queue.next_wake_ns() or due_ns)
-        others = self._managed.executing - self._executing
         due_ns, concurrency, started = 0, self._concurrency(), list[Batch]()
-        while (queue.has_ready or queue.side_lines) and self._running + others < concurrency:
+        while (queue.has_ready or queue.side_lines) and self._calls < concurrency:
             if not self._authority.valid() or not self._ledger.may_start():
                 break
-            limit = self.rate.allowance(min(self._batch_max, self._resource.batch_limit), cluster_now)
+            limit = self.rate.allowance(self.batch_size, cluster_now)
             if not limit:
                 due_ns = self.rate.ready_at_ns()
                 break
@@ -229,9 +234,80 @@ class Dispatcher:
         wake_ns = queue.next_wake_ns()
         return min(due_ns, wake_ns) if due_ns and wake_ns else due_ns or wake_ns
 
+    @property
+    def _is_stopped(self) -> bool:
+        return bool(self._suspended or self.paused or self._managed.outgoing or self._context.gate_closed)
+
+    @property
+    def _calls(self) -> int:
+        """The calls that count towards the concurrency, with those that hang since an earlier term."""
+        return self._running + self._managed.executing - self._executing
+
+    @property
+    def batch_size(self) -> int:
+        return min(self._batch_max, self._resource.batch_limit)
+
     def _concurrency(self) -> int:
         most = self._dispatch_policy.concurrency
         return min(most, self._resource.concurrency) if most else self._resource.concurrency
+
+    # -- dispatching in the submission's write (see ``early``) ---------------------------------------
+
+    @property
+    def free_calls(self) -> int:
+        """How many calls may be dispatched early. It is 0 if anything at all could keep a new command waiting."""
+        if self._resource.guarantee is not Guarantee.KEYED or not self.queue.is_open or self._is_stopped:
+            return 0
+        context = self._context
+        is_slowed = self._dispatch_policy.interval_ns or self._gathering.is_waiting or self.breakers.any_open
+        is_special = context.gate.withholds or context.machine.cancelling or context.machine.losses.by_number
+        if is_slowed or is_special or self.restored or not (self._authority.valid() and self._ledger.is_clear):
+            return 0
+        return max(self._concurrency() - self._calls, 0)
+
+    def would_start(self, command: Command) -> bool:
+        context, name = self._context, command.operation_id
+        is_cancelled = name in context.machine.unplaced.cancellations or context.gate.has_cancellation(name)
+        return not (is_cancelled or command.not_before_ns or command.deadline_ns) and self.queue.has_way_for(command)
+
+    def start_early(self, calls: list[tuple[int, ...]]) -> None:
+        """Propose the first attempts of the submissions that are about to get these indexes."""
+        self._outcomes.flush()
+        batches = [Batch([], [], is_early=True) for _ in calls]
+        for batch, indexes in zip(batches, calls, strict=True):
+            self._unborn |= dict.fromkeys(indexes, batch)
+            self._running += 1
+            self._batches.add(batch)
+            self._dispatches.add(batch, [DispatchRow(index, 1) for index in indexes], deferred=False)
+        self._dispatches.flush()
+
+    def adopt_early(self) -> None:
+        """Move the commands that have been applied into their early batches, before the queue is offered them."""
+        if self._unborn and (pending := self._context.machine.pending.get(self._resource.name)):
+            for index in [each for each in self._unborn if each in pending]:
+                batch, command = self._unborn.pop(index), pending[index]
+                batch.commands.append(command)
+                batch.attempts.append(attempt_of(command, 1, server=self._ledger.checked_server))
+                self.queue.hand_out(command)
+
+    def _begin_early(self) -> None:
+        """This waits for the end of the turn, because a source asks for a cancellation once it sees its command."""
+        batches, self._early = self._early, []
+        self._gathering.started([each for each in batches if each.commands])
+        for batch in batches:
+            batch.is_early = False
+            self._forget_unborn(batch)
+            if not batch.commands:  # Its submissions were repeats, or were refused.
+                self._end(batch)
+            elif any(each.operation_id in self._cancelling for each in batch.commands):
+                self._give_back(batch, "")
+            else:
+                self.dispatched(batch)
+
+    def _forget_unborn(self, batch: Batch) -> None:
+        self._unborn = {index: each for index, each in self._unborn.items() if each is not batch}
+
+    # -- starting -----------------------------------------------------------------------------------
 
     def _awaits_cancel(self, commands: list[CommandRecord]) -> bool:
         """Whether an operator or a state machine has asked to cancel one of these commands, and that is pending."""
@@ -533,7 +609,10 @@ class Dispatcher:
 
     def dispatched(self, batch: Batch) -> None:
         """Called when the batch's dispatch entry is applied. Executes the batch if it was waiting for that entry."""
-        if not batch.before_commit:
+        if batch.is_early:
+            self._early.append(batch)
+            self._proposer.observe_turn()
+        elif not batch.before_commit:
             live = all(
                 command.state is CommandState.DISPATCHED
                 and command.attempt == attempt.number
@@ -579,4 +658,5 @@ class Dispatcher:
     def _dispatch_lost(self, batch: Batch) -> None:
         # A batch that did not wait for its dispatch entry is already executing, and ends when the resource answers.
         if not batch.before_commit:
+            self._forget_unborn(batch)
             self._end(batch)

@@ -143,9 +143,13 @@ class LedgerCheck:
         if self.checked_server:
             self._samples_due, self._is_late = max(self._samples_due, 1), True
 
+    @property
+    def is_clear(self) -> bool:
+        return not (self._blocking or self._answered_ns) or not self.is_possible
+
     def may_start(self) -> bool:
         """Asked when a command is ready. A failed check is reported as an outage only if it holds up a command."""
-        if not (self._blocking or self._answered_ns) or not self.is_possible:
+        if self.is_clear:
             return True
         if error := self._error:
             self._error, self._is_reported = None, True

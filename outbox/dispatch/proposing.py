@@ -17,6 +17,9 @@ class NodeLoop(Protocol):
 
     def wake(self) -> None: ...
 
+    def observe_turn(self) -> None:
+        """Like :meth:`wake`, but the turn that is running will do."""
+
     def step_down(self, reason: str) -> None: ...
 
     def is_sole_voter(self) -> bool: ...

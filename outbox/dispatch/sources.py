@@ -35,6 +35,10 @@ class SourceGate:
         """Why this command must not start; empty if it may."""
         return ""
 
+    def has_cancellation(self, operation_id: str) -> bool:
+        """Whether a source will cancel the command with this id as soon as it arrives in the log."""
+        return False
+
     def were_read_since(self, time_ns: int) -> bool:
         """Whether each source has been read, has failed or has timed out since this time. If not, request the reads."""
         return True

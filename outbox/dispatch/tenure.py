@@ -1,6 +1,6 @@
 """One term of leadership: passes the no-op barrier, activates every resource, and feeds their queues."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from ...base.token import FIRST_INCARNATION
@@ -34,6 +34,7 @@ from .barrier import NoOpBarrier
 from .calls.timeouts import ASK_TIMEOUT_S
 from .context import EffectsContext
 from .deadlines import Deadlines
+from .early import dispatch_early
 from .follow_ups import FollowUps
 from .ledger_check import LedgerCheck
 from .proposing import propose
@@ -109,6 +110,8 @@ class Tenure:
             self._barrier.note_applied(entries[-1].index)
             self._recover()
         elif any(results):
+            for session in self._sessions.values():
+                session.dispatcher.adopt_early()
             for change in in_log_order(entries, results):
                 if isinstance(change, NewCommands):
                     self._submitted(change.commands)
@@ -369,6 +372,10 @@ class Tenure:
             name = batch.commands[0].resource
             self._sessions[name] = self._sessions.pop(name)
         return now_ns if scanning else earliest
+
+    def before_write(self, proposals: Sequence[tuple[int, bytes]], first_index: int) -> None:
+        if free := {name: each.dispatcher for name, each in self._sessions.items() if each.dispatcher.free_calls}:
+            dispatch_early(free, proposals, first_index)
 
     def has_come_due(self, since_ns: int) -> bool:
         """Whether a command waits for the sources to be read, and its not-before time is after ``since_ns``."""

@@ -28,6 +28,8 @@ from .admission import Admission
 _DONE = int(AnswerStatus.DONE)
 _UNTIL_ACCEPTED, _UNTIL_DONE = int(Wait.ACCEPTED), int(Wait.DONE)
 _IN_DOUBT, _DEAD, _LEADER = CommandState.IN_DOUBT, CommandState.DEAD, Role.LEADER
+_DISPATCHED = CommandState.DISPATCHED
+"""A new command can have this state already (see ``dispatch.early``). Its submitter is still told "committed"."""
 _UNSUCCESSFUL = TERMINAL - {CommandState.SUCCEEDED}
 _STATE_NAMES = {state: state.value for state in CommandState}
 _LAGGING = "but this node is not up to date"
@@ -267,7 +269,7 @@ def _done_answer(request_id: int, command: CommandRecord, replayed: bool) -> Ans
         command.index,
         command.term,
         replayed,
-        _STATE_NAMES[command.state],
+        _STATE_NAMES[command.state] if replayed or command.state is not _DISPATCHED else "committed",
         b"null" if command.result == OMITTED_RESULT else command.result,
         "COMMAND_FAILED" if failed else "",
         command.error if failed else "",

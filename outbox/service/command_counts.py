@@ -1,6 +1,6 @@
 """Counters of the commands that a node has applied since it started."""
 
-from itertools import groupby
+from itertools import chain, groupby
 from operator import attrgetter
 
 from ..state.changes import Changes
@@ -25,6 +25,6 @@ class CommandCounts:
             if kind in INTERVENTIONS:
                 key = (commands[0].resource, INTERVENTIONS[kind])
                 self.decisions[key] = self.decisions.get(key, 0) + len(commands)
-        for (resource, state), run in groupby(changes.settled, _resource_and_state):
+        for (resource, state), run in groupby(chain(map(_resource_and_state, changes.settled), changes.outdated)):
             ended = self.ended.setdefault(resource, {})
             ended[state] = ended.get(state, 0) + len(list(run))

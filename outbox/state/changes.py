@@ -4,6 +4,7 @@ from typing import Any, NamedTuple
 
 from ...raft.core.entry import Entry, EntryKind
 from .codec import DISCARD, DISPATCH, entry_type_of
+from .command_state import CommandState
 from .lifecycle import SubmitResult
 from .record import AT_REST, CommandRecord
 from .replacement import Replaced
@@ -32,18 +33,24 @@ class Changes(NamedTuple):
     """One for each entry, except for submissions and dispatches."""
     settled: list[CommandRecord]
     """The commands that finished or went in doubt, each listed once."""
+    outdated: list[tuple[str, CommandState]]
+    """The resource and the state of each such ending that a later entry of the batch has changed again."""
 
 
 def changes_of(entries: list[Entry], results: list[Any]) -> Changes:
-    submitted, changed, settled = 0, [], []
+    submitted, changed, settled, outdated = 0, [], [], []
     for change in in_log_order(entries, results):
         if isinstance(change, NewCommands):
             submitted += len(change.commands)
         else:
             changed.append(change)
             _, commands, index = change
-            settled += [each for each in commands if each.state in AT_REST and each.rows[-1].index == index]
-    return Changes(submitted, changed, settled)
+            settled += (ended := [each for each in commands if each.state in AT_REST and each.rows[-1].index == index])
+            for each in commands if len(ended) < len(commands) else ():
+                rows = each.rows[:-1] if each.rows[-1].index > index else ()
+                states = [CommandState(row.state) for row in rows if row.index == index]
+                outdated += [(each.resource, state) for state in states[-1:] if state in AT_REST]
+    return Changes(submitted, changed, settled, outdated)
 
 
 def in_log_order(entries: list[Entry], results: list[Any]) -> list[NewCommands | ChangedCommands]:

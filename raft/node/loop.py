@@ -81,6 +81,11 @@ class RaftLoop:
         self.snapshots: SnapshotKeeper | None = None
         self.entries: LogReader | None = None
         self.divergence: DivergenceWatch | None = None
+        self.before_write: Callable[[Sequence[tuple[int, bytes]], int], None] | None = None
+        """Gets the entries and the first index of a write for clients, if all the log before that write is applied.
+
+        What it proposes is appended in the same write, after those entries.
+        """
         self._listeners: dict[type, list[Callable[[str, Any], None]]] = {
             kind: [] for kind in (Stalled, MachineMessage, NodeReport)
         }
@@ -292,6 +297,11 @@ class RaftLoop:
         if not self._will_propose:
             self.wake()
 
+    def observe_turn(self) -> None:
+        """Have the observers called at the end of the running turn, or else of the next. They must not call this."""
+        self._observe_at = 0
+        self._wake_to_propose()
+
     def read(self, sink: ReadSink, *, lease: bool = False) -> None:
         """Start a linearizable read (thesis §6.4).
 
@@ -426,7 +436,7 @@ class RaftLoop:
             for proposal in buffer.take_clients():
                 proposal.sink.refused(proposal.keys, "BUSY", "")
         self.executor.release()
-        if postponed and not self.lazy.collects(began):
+        if postponed and not (raft.role is Role.FOLLOWER and self.lazy.collects(began)):
             self.executor.apply_postponed()
         now = self.now()
         if raft.snapshot_ahead is not None and raft.snapshot_ahead.snapshot.last_index <= self.applier.last_applied:
@@ -483,9 +493,15 @@ class RaftLoop:
 
     def _propose(self) -> None:
         """Pass all buffered proposals to the core as one event, which becomes one write."""
-        internal = bool(self._buffer.internal)
+        internal, has_clients = bool(self._buffer.internal), bool(self._buffer.clients)
         batches = self._buffer.take()
         proposals = [(kind, item) for kind, data, _, _ in batches for item in data]
+        if self.before_write and has_clients and self.applier.last_applied == self.raft.log.last_index:
+            self._will_propose = True
+            self.before_write(proposals, self.raft.log.last_index + 1)
+            self._will_propose = False
+            batches += (more := self._buffer.take())
+            proposals += [(kind, item) for kind, data, _, _ in more for item in data]
         actions = self.raft.step(Propose(self.now(), self.cluster_time_ns(), proposals, internal))
         outcome = actions.proposed
         if isinstance(outcome, Accepted):

@@ -67,7 +67,7 @@ class StepExecutor:
 
         The next turn applies after sending its acknowledgements, unless ``lazy`` collects more.
         """
-        self.lazy = LazyApply()
+        self.lazy = LazyApply(has_machine=host.applier.staging is not None)
         self.waiters = Waiters()
         self.reads = Reads()
         self.transfers = Transfers()

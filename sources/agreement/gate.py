@@ -161,6 +161,9 @@ class AgreementGate(SourceGate):
         )
         return "; ".join(self._records.messages(self._log).refusal(refused)) if refused else ""
 
+    def has_cancellation(self, operation_id: str) -> bool:
+        return self._relays.has_cancellation(operation_id)
+
     def were_read_since(self, time_ns: int) -> bool:
         return self._records.effects.now_ns() >= time_ns + FIRST_ANSWER_S * SECOND or self._relays.were_read_since(
             time_ns

@@ -19,6 +19,9 @@ class Relays(Protocol):
     def has_delivered(self, name: str) -> bool:
         """Whether this leader has delivered the cancellations that it found in the source's table."""
 
+    def has_cancellation(self, operation_id: str) -> bool:
+        """Whether a cancellation of this id has been read, and is still in its table."""
+
     def is_unavailable(self, name: str) -> bool: ...
 
     def unkept_from_ns(self) -> int:

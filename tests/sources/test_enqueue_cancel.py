@@ -233,6 +233,29 @@ async def test_leader_without_its_lease_keeps_a_cancellation_whose_command_it_do
         await emptied(shop)
 
 
+@only_sqlite
+@pytest.mark.parametrize("is_known_at_the_write", [True, False])
+async def test_command_that_arrives_after_its_cancellation_never_starts(shop, monkeypatch, is_known_at_the_write):
+    sweeps = []
+
+    async def keep(*_):
+        sweeps.append(1)
+
+    monkeypatch.setattr(cancellations.Cancellations, "swept", keep)
+    monkeypatch.setattr(cancellations.Cancellations, "honoured", lambda *_: asyncio.sleep(0, set()))
+    if not is_known_at_the_write:
+        monkeypatch.setattr(coordinator.SourceCoordinator, "has_cancellation", lambda *_: False)
+    async with shop.node():
+        await shop.client.submit(Command("first", "cards", "charge", "", 1))
+        with transaction(shop) as connection:
+            enqueue_cancel(connection, "a")
+        await eventually_async(lambda: sweeps)
+        await shop.client.submit(Command("a", "cards", "charge", "", 2), wait=Wait.COMMITTED)
+        await reaches(shop, "a", "cancelled")
+        assert (await shop.client.ask(GetCommand("a"))).attempt == (0 if is_known_at_the_write else 1)
+    assert shop.charged == [1]
+
+
 async def nothing_to_submit(submitter, batch, more):
     """The lease ends only after the batch."""
     return Outcome([], [])

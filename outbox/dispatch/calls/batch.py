@@ -49,6 +49,8 @@ class Batch:
 
     This is decided once, because the resource's guarantee can change while the batch runs.
     """
+    is_early: bool = False
+    """Whether the dispatch entry shares the write of the submissions. The commands are added once those are applied."""
     deferred: bool = False
     """Whether the batch's log entries may wait for the next log write, instead of causing a write of their own."""
     raised: bool = False

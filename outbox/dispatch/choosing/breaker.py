@@ -129,6 +129,10 @@ class Breakers:
             self._wanted = None
         return commands
 
+    @property
+    def any_open(self) -> bool:
+        return any(each.is_open for each in self._breakers.values())
+
     def due_ns(self, queue: DispatchQueue, concurrency: int, now_ns: int, *, apart: bool = True) -> int:
         """When :meth:`take` may have more, or 0 if that waits for a call to end or for a command to arrive."""
         if queue.has_ready:

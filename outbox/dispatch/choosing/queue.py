@@ -23,7 +23,7 @@ from typing import NamedTuple
 from msgspec import UNSET
 
 from ...state.bookkeeping import HISTORY_ROWS_MAX
-from ...state.codec import TIME_NS_MAX
+from ...state.codec import TIME_NS_MAX, Command
 from ...state.command_state import CommandState
 from ...state.receipt import was_invalid
 from ...state.record import AT_REST, TERMINAL, CommandRecord
@@ -462,6 +462,24 @@ class DispatchQueue:
         backlog = ready or line or len(batch) >= limit or any(self._lanes.get(each.lane) for each in batch if each.lane)
         self.may_collect = 0 if backlog else limit
         return batch
+
+    @property
+    def is_open(self) -> bool:
+        """Whether no command is waiting for a call, so that a new one would be the next."""
+        return not (self._ready or self._retries or self.side_lines or self.apart)
+
+    def has_way_for(self, command: Command) -> bool:
+        """Whether the effect of a new command can run, and its lane is empty."""
+        return command.effect in self._usable_effects and not (
+            command.lane in self._lanes or command.lane in self._dead
+        )
+
+    def hand_out(self, command: CommandRecord) -> None:
+        """Count a command as taken although it was never offered. :meth:`has_way_for` must have allowed it."""
+        self._taken.add(command)
+        if command.lane:
+            self._lanes[command.lane] = deque()
+            self._busy.add(command.lane)
 
     def longest_due(self, lines: Iterable[SideLine]) -> SideLine:
         """Move the item that has been due longest to the front of its line, and return that line."""

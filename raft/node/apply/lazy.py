@@ -1,26 +1,27 @@
-"""Lets a busy follower apply in larger batches while nothing waits for it.
+"""Lets a follower apply in larger batches while nothing waits for it.
 
-A batch has a fixed cost, such as the commit of a machine on disk. Where nodes share processors, that work also delays
-the nodes on which the callers wait.
+A batch has a fixed cost, such as calling the observers or the commit of a machine on disk. Where nodes share
+processors, that work also delays the nodes on which the callers wait.
 """
 
 LAZY_NS = 50_000_000
 """The longest time for which committed entries are collected."""
 BUSY_ENTRIES = 8
-"""Collecting begins only if this many entries are committed together. Under a lighter load, nothing is delayed."""
+"""An application's machine collects only if this many entries are committed together, because its ``apply`` may be what
+the program waits for."""
 READER_NS = 1_000_000_000
 """A node collects nothing for this long after a read, because the next read would have to wait for all of it."""
 
 
 class LazyApply:
-    def __init__(self) -> None:
+    def __init__(self, *, has_machine: bool) -> None:
         self.until = 0
         """When the collected entries are due; 0 if there are none."""
-        self.is_spare = False
+        self.is_spare = not has_machine
         """Whether the leader can settle outcomes without this node."""
         self.subscribers = 0
         """How many of the program's tasks wait for the next entries."""
-        self._read_until, self._busy_entries = 0, BUSY_ENTRIES
+        self._read_until, self._busy_entries = 0, BUSY_ENTRIES if has_machine else 1
 
     def expect_batches(self) -> None:
         """Start collecting even if only one entry is committed at a time.

@@ -84,7 +84,7 @@ class Witness:
             clock=self.loop.clock,
             loop=self.loop,
         )
-        loop.transport = self
+        loop.transport, loop.lazy.is_spare = self, False
         loop.snapshots = cast(SnapshotKeeper, self)
         loop.observe(self)
         self.applier = applier
