@@ -205,31 +205,22 @@ class _Source:
 
     def __init__(self, pieces: Iterable[bytes]) -> None:
         self._pieces = iter(pieces)
-        self._buffer = bytearray()
-        self._at = 0
+        self._rest = memoryview(b"")
         self._hasher = hashlib.blake2b(digest_size=_DIGEST_BYTES)
-
-    def _fill(self, length: int) -> bool:
-        """Buffer ``length`` bytes. Returns False if the input ends first."""
-        while len(self._buffer) - self._at < length:
-            piece = next(self._pieces, None)
-            if piece is None:
-                return False
-            del self._buffer[: self._at]
-            self._at = 0
-            self._buffer += piece
-        return True
 
     def peek(self) -> bytes:
         """The next byte; empty at the end."""
-        return bytes(self._buffer[self._at : self._at + 1]) if self._fill(1) else b""
+        self._rest = self._rest or memoryview(next(filter(None, self._pieces), b""))
+        return bytes(self._rest[:1])
 
     def take(self, length: int) -> bytes:
-        if not self._fill(length):
-            raise _corrupt("it ends before its tail")
-        taken = bytes(memoryview(self._buffer)[self._at : self._at + length])
-        self._at += length
-        self._hasher.update(taken)
+        parts = []
+        while length:
+            if not self.peek():
+                raise _corrupt("it ends before its tail")
+            parts.append(part := self._rest[:length])
+            self._rest, length = self._rest[length:], length - len(part)
+        self._hasher.update(taken := b"".join(parts))
         return taken
 
     def digest(self) -> bytes:
