@@ -54,7 +54,7 @@ async def cancel(state: State) -> Call:
 async def redrive(state: State) -> Call:
     count, prefix = min(REDRIVEN, state.size), state.name()
     await state.submit(state.command(1, prefix) for _ in range(count))
-    return {"search": prefix, "state": "failed"}, count
+    return {"prefix": prefix, "state": "failed"}, count
 
 
 def append(state: State) -> Call:
@@ -66,6 +66,18 @@ def append_many(state: State) -> Call:
     lines = [state.record()["data"] for _ in range(min(MANY, state.size))]
     state.appended += len(lines)
     return {"lines": lines, "file": state.file(lines)}, state.size + state.appended
+
+
+def follow(state: State, cursor: str | None = None) -> Call:
+    return {"last": min(LISTED, state.size), "cursor": cursor}, min(LISTED, state.size)
+
+
+async def truncate(state: State) -> Call:
+    state.truncated += min(MANY, state.size)
+    while state.size + state.appended < state.truncated:
+        await state.fill_log()
+        state.appended += state.size
+    return state.truncated + 1, state.truncated + 1
 
 
 def propose_many(state: State) -> Call:
@@ -98,7 +110,7 @@ FEATURES = {
     "since": Feature("Filter by time", "commands", "find", lambda state: ({"since": state.since}, RARE), 1),
     "lane": Feature("Filter by lane", "commands", "find", lambda state: group(state, "lane"), 1),
     "error": Feature("Filter by error", "commands", "find", lambda _: ({"error": "Frozen"}, RARE), 1),
-    "prefix": Feature("Filter by prefix", "commands", "find", lambda _: ({"search": "refund-"}, RARE), 1),
+    "prefix": Feature("Filter by prefix", "commands", "find", lambda _: ({"prefix": "refund-"}, RARE), 1),
     "backup": Feature("Back up the commands", "commands", "backup", backup, 1),
     "submit": Feature("Submit one", "commands", "submit", lambda state: (state.command(), "succeeded")),
     "wait": Feature("Submit one, and wait later", "commands", "wait", lambda state: (state.command(), "succeeded")),
@@ -109,10 +121,12 @@ FEATURES = {
     "tail": Feature(f"Read the newest {PAGE}", "log", "read", lambda _: ({"backwards": True, "limit": PAGE}, PAGE)),
     "stream": Feature("Read a stream", "log", "read", lambda state: group(state, "stream")),
     "read": Feature("Read {} records", "log", "read_many", first, LISTED),
-    "follow": Feature("Follow {} records", "log", "follow", lambda state: (first(state)[1],) * 2, LISTED),
+    "follow": Feature("Follow {} records", "log", "follow", follow, LISTED),
+    "cursor": Feature("Follow {} with a cursor", "log", "follow_saving", lambda it: follow(it, it.name()), LISTED),
     "log-backup": Feature("Back up the log", "log", "backup", backup, 1),
     "append": Feature("Append one", "log", "append", append),
     "append-many": Feature("Append {}", "log", "append_many", append_many, MANY),
+    "truncate": Feature("Truncate {}", "log", "truncate", truncate, MANY),
     "query": Feature("Read a machine's row", "store", "query", query),
     "export": Feature("Export a machine", "store", "export", transfer, 1),
     "import": Feature("Import a machine", "store", "import_", transfer, 1),

@@ -60,7 +60,7 @@ class State:
         self.groups = Counter[str]()
         """The size of each lane or stream."""
         self.samples: list[Row] = []
-        self.since, self.appended = datetime.now(UTC).isoformat(), 0
+        self.since, self.appended, self.truncated = datetime.now(UTC).isoformat(), 0, 0
         self._letters = self.random.randbytes(4096).hex()
 
     def name(self) -> str:

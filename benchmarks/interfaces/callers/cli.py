@@ -102,9 +102,15 @@ class Caller(Programs):
 
     read_many = read
 
-    def follow(self, last: int) -> int:
-        with closing(self._lines("record", "follow", "1")) as lines:
-            return next(count for count, line in enumerate(lines) if line.split(None, 1)[0] == b"%d" % last)
+    def follow(self, given: dict[str, Any]) -> int:
+        last, options = b"%d " % given["last"], ["--cursor", given["cursor"]] if given["cursor"] else []
+        with closing(self._lines("record", "follow", *options)) as lines:
+            return next(count for count, line in enumerate(lines) if line.startswith(last))
+
+    follow_saving = follow
+
+    def truncate(self, before: int) -> int:
+        return self._count(r'"first": (\d+)', "record", "truncate", "--before", str(before), "--yes", "-ojson")
 
     def export(self, given: dict[str, Any]) -> bool:
         self._find(".", "machine", "export", given["out"])

@@ -56,14 +56,19 @@ class SharedWithNode(Interface):
 
     read_many = read
 
-    async def follow(self, last: int) -> int:
-        count = 0
-        async with aclosing(self.log.follow(1)) as records:
+    async def follow(self, given: dict[str, Any]) -> int:
+        count, last, cursor = 0, given["last"], given["cursor"]
+        async with aclosing(self.log.follow(cursor=cursor, save=bool(cursor))) as records:
             async for record in records:
                 count += 1
                 if record.offset == last:
                     break
         return count
+
+    follow_saving = follow
+
+    async def truncate(self, before: int) -> Any:
+        return await self.log.truncate(before=before)
 
     async def propose(self, row: dict[str, Any]) -> Any:
         return (await self.cluster.propose([(row["id"], row["data"])], id=row["id"])).result

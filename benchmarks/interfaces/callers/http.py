@@ -115,7 +115,10 @@ class Caller(Interface):
 
     read_many = read
 
-    def follow(self, last: int) -> int:
+    def follow(self, given: dict[str, Any]) -> int:
         events = self._send("/v1/records?start=1", headers={"Accept": "text/event-stream"})
         records = (json.loads(line[5:]) for line in events if line.startswith(b"data:"))
-        return next(count for count, record in enumerate(records, 1) if record["offset"] == last)
+        return next(count for count, record in enumerate(records, 1) if record["offset"] == given["last"])
+
+    def truncate(self, before: int) -> Any:
+        return self._post("log/truncate", {"before": before})["first"]

@@ -50,7 +50,7 @@ class Caller(Interface):
         query, count = {name: filters[name] for name in filters.keys() - {"newest_first", "limit"}}, 0
         while True:  # The page gives up a long search, and offers to go on.
             count += await (await self._visit("commands", query, ".list")).locator("tbody tr").count()
-            older = self._page.get_by_role("link", name="Older")
+            older = self._page.locator("a:text-is('Older')")
             if count == filters.get("limit") or not await older.count():
                 return count
             query = dict(parse_qsl((await older.get_attribute("href") or "").partition("?")[2]))
@@ -63,9 +63,9 @@ class Caller(Interface):
 
     async def _decide(self, label: str, filters: dict[str, Any]) -> int:
         await self._visit("commands", filters, ".list")
-        await self._page.get_by_role("button", name="Select all matches").click()
-        await self._page.locator(".selection").get_by_role("button", name=label).click()
-        await self._page.locator("dialog button.primary").click()
+        await self._page.click("button:text-is('Select all matches')")
+        await self._page.click(f".selection button:has-text('{label}')")
+        await self._page.click("dialog button.primary")
         report = await self._page.get_by_text(f"{label}: done for").inner_text()
         return int(report.split()[3].replace(",", ""))
 

@@ -73,8 +73,14 @@ class Caller(Interface):
 
     read_many = read
 
-    def follow(self, last: int) -> int:
-        return next(count for count, record in enumerate(self.log.follow(1), 1) if record.offset == last)
+    def follow(self, given: dict[str, Any]) -> int:
+        records = self.log.follow(cursor=given["cursor"], save=bool(given["cursor"]))
+        return next(count for count, record in enumerate(records, 1) if record.offset == given["last"])
+
+    follow_saving = follow
+
+    def truncate(self, before: int) -> int:
+        return self.log.truncate(before=before)
 
     def propose(self, row: dict[str, Any]) -> Any:
         return self.client.propose([(row["id"], row["data"])], id=row["id"]).result
