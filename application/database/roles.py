@@ -5,7 +5,8 @@ statements therefore step out of that role, and back into it. The commit must fi
 deferred triggers run with them. Since scripts return no values, the settings are remembered in the transaction itself.
 """
 
-from functools import cache
+from collections.abc import Callable
+from functools import cache, partial
 
 _USER, _ROLE = "session_authorization", "role"
 _OTHERS = ("search_path", "statement_timeout")
@@ -23,37 +24,41 @@ def _remember(prefix: str) -> str:
 
 
 def _recall(prefix: str, name: str) -> str:
-    """SQL for a remembered setting. After a handler's RESET ALL it is NULL, so ``set_config`` takes the default."""
-    return f"nullif(current_setting('{prefix}{name}'), '')"
+    return f"current_setting('{prefix}{name}')"
 
 
-def _return_to(prefix: str, take_role: str) -> str:
+def _recall_lent(name: str) -> str:
+    """SQL for a setting as it was lent. After a RESET ALL it is NULL, so ``set_config`` takes the default."""
+    return f"nullif({_recall(_LENT, name)}, '')"
+
+
+def _return_to(recall: Callable[[str], str], take_role: str) -> str:
     """SQL that restores the remembered settings. The user comes first, because setting it resets the role."""
-    user = _recall(prefix, _USER)
-    others = ", ".join(_set(name, _recall(prefix, name)) for name in _OTHERS)
+    user = recall(_USER)
+    others = ", ".join(_set(name, recall(name)) for name in _OTHERS)
     return f"CASE WHEN {user} <> session_user THEN {_set(_USER, user)} END, {take_role}, {others}"
 
 
 BACK_TO_HOOKS = _set(_ROLE, _recall(_LENT, _ROLE))
-BACK_TO_HANDLER = _return_to(_LEFT, _set(_ROLE, _recall(_LEFT, _ROLE)))
+BACK_TO_HANDLER = _return_to(partial(_recall, _LEFT), _set(_ROLE, _recall(_LEFT, _ROLE)))
 """Output columns that switch the role back. Their statement keeps the ledger's rights, which are checked first."""
 
 
 @cache
 def leave_hooks(role: str) -> str:
-    """A statement that takes the ledger's ``role``, given as SQL, before the handler is called."""
-    return f"SELECT {_remember(_LENT)}, {_set(_ROLE, role)}"
+    """Output columns that take the ledger's ``role``, given as SQL, before the handler is called."""
+    return f"{_remember(_LENT)}, {_set(_ROLE, role)}"
 
 
 @cache
 def leave_handler(role: str, *, lent_idle: bool) -> str:
-    """A statement that takes the ledger's ``role`` and settings after the handler has returned.
+    """Output columns that take the ledger's ``role`` and settings after the handler has returned.
 
-    It also ends a handler's SET ROLE without LOCAL at the commit, or the connection's next user would inherit it. That
+    They also end a handler's SET ROLE without LOCAL at the commit, or the connection's next user would inherit it. That
     needs the session's earlier role, which may have been hidden by a SET LOCAL unless the connection was lent idle.
     """
-    lent, left = _recall(_LENT, _ROLE), _recall(_LEFT, _ROLE)
+    lent, left = _recall_lent(_ROLE), _recall(_LEFT, _ROLE)
     is_known = "true" if lent_idle else f"{lent} = 'none'"
     end_role = f"CASE WHEN {lent} <> {left} AND {is_known} THEN set_config('role', {lent}, false) END"
     take_role = f"{end_role}, {_set(_ROLE, role)}"
-    return f"SELECT {_remember(_LEFT)}, {_return_to(_LENT, take_role)}"
+    return f"{_remember(_LEFT)}, {_return_to(_recall_lent, take_role)}"

@@ -5,17 +5,21 @@ role. Such a message has no parameters, and of its results every driver tells on
 gave. So values are written as literals, and the last statement gives a row if all is well. Otherwise the steps of
 ``steps.py`` find the reason.
 
+Most of the server's time goes to parsing and planning, for which each statement, subquery and function call counts.
+Numbers are quoted because a cast is such a call. Nothing is prepared, since a pooler or the driver could discard it.
+
 The scripts read no records or lanes, and learn what they need from their writes. At SERIALIZABLE, a read would lock a
 whole page of an index, and of all handlers that run at once only one could commit.
 """
 
 import re
 import time
+from functools import lru_cache
 
 from ...outbox.resource import Attempt
 from ...resources.postgres.connection import PostgresBounds
 from ...resources.postgres.guard_tables import PASS
-from ...resources.postgres.server import SERVER
+from ...resources.postgres.server import is_server
 from ...resources.postgres.tables import DURABLE, LOCK_FIRST_FENCE
 from ...resources.python.runner import Leader
 from . import roles
@@ -29,10 +33,12 @@ NO_SUCH_CURSOR = "34000"
 
 _BOUNDS = PostgresBounds()
 _IDLE = "set_config('idle_in_transaction_session_timeout', '{}', true) AS idle"
-NO_LONG_WAITS = f"""SELECT ({DURABLE}) AS durable, {_IDLE.format(_BOUNDS.idle_ns // 1_000_000)},
+NO_LONG_WAITS = f"""SELECT {DURABLE} AS durable, {_IDLE.format(_BOUNDS.idle_ns // 1_000_000)},
     set_config('lock_timeout', '{_BOUNDS.lock_ns // 1_000_000}', true)"""
 """Makes the commit durable, and sets timeouts so that a frozen holder of the fence is ended before a claim gives up."""
 
+_INSERT = """INSERT INTO fencepost.operations (resource, holder, operation_id, effect, lane,
+    incarnation, term, log_index, attempt, applied_ns, digest, result)"""
 _PLAIN = re.compile(r"[A-Za-z0-9 _./:@#+=-]*")
 
 
@@ -49,17 +55,17 @@ def before_handler(resource: str, leader: Leader, attempt: Attempt, timeout_s: f
     # The server ends the transaction of a frozen process soon after its attempt has timed out.
     limit_ms = min(int(max(timeout_s, 0) * 1000) + 1000, 2**31 - 1)
     settings = f"""SELECT {_IDLE.format(limit_ms)}, {PASS} AS fenced, CASE current_setting('statement_timeout')
-        WHEN '0' THEN set_config('statement_timeout', '{limit_ms}', true) END"""
-    record = f"{_write_record(resource, leader, attempt, b'')} {_from_fence(resource, leader)}"
+        WHEN '0' THEN set_config('statement_timeout', '{limit_ms}', true) END, {roles.leave_hooks(_text(role))}"""
+    record = f"{_INSERT} SELECT {_record(resource, leader, attempt, b'')} {_from_fence(resource, leader)}"
     if attempt._server:
-        record += f" AND {SERVER} = {_text(attempt._server)}"
+        record += f" AND {is_server(attempt._server)}"
     if attempt.lane:
         touch = f"{_write_lane(resource, attempt, 0, 0)} log_index = lanes.log_index"
         is_next = f"(incarnation, log_index) < ({leader.token.incarnation:d}, {attempt.index:d})"
         record = f"WITH lane AS ({touch} RETURNING {is_next}) {record} AND (TABLE lane)"
     lock = LOCK_FIRST_FENCE.replace("$1", _text(lock_key(resource, attempt)))
     record += f" ON CONFLICT (operation_id, resource) DO NOTHING RETURNING {roles.BACK_TO_HOOKS}"
-    return [settings, roles.leave_hooks(_text(role)), lock, _FORBID_COMMIT, record]
+    return [settings, lock, _FORBID_COMMIT, record]
 
 
 def after_handler(
@@ -69,20 +75,21 @@ def after_handler(
 
     If the script gives no row, the transaction is left in ``role``, which is the ledger's.
     """
-    record = _write_record(resource, leader, attempt, result)
+    record = f"{_INSERT} VALUES ({_record(resource, leader, attempt, result)})"
     writes = [f"{record} ON CONFLICT (operation_id, resource) DO UPDATE SET result = excluded.result"]
     if attempt.lane:
         lane = _write_lane(resource, attempt, leader.token.incarnation, attempt.index)
         writes.append(f"{lane} incarnation = excluded.incarnation, log_index = excluded.log_index")
     hold_fence = f"SELECT {roles.BACK_TO_HANDLER} FROM (SELECT {_from_fence(resource, leader)} FOR SHARE) AS held"
-    return [ALLOW_COMMIT, roles.leave_handler(_text(role), lent_idle=lent_idle), *writes, NO_LONG_WAITS, hold_fence]
+    settings = f"{NO_LONG_WAITS}, {roles.leave_handler(_text(role), lent_idle=lent_idle)}"
+    return [ALLOW_COMMIT, settings, *writes, hold_fence]
 
 
 def withhold_result(resource: str, attempt: Attempt, role: str) -> list[str]:
     """Make the record unfinished again, after :func:`after_handler`."""
     write = f"""UPDATE fencepost.operations SET result = {_bytes(b"")}
     WHERE operation_id = {_text(attempt.operation_id)} AND resource = {_text(resource)}"""
-    return [roles.leave_handler(_text(role), lent_idle=False), write, f"SELECT {roles.BACK_TO_HANDLER}"]
+    return [f"SELECT {roles.leave_handler(_text(role), lent_idle=False)}", write, f"SELECT {roles.BACK_TO_HANDLER}"]
 
 
 def lock_key(resource: str, attempt: Attempt | None) -> str:
@@ -110,12 +117,10 @@ def is_conflict(error: BaseException | None) -> bool:
     return sqlstate(error) in ("40001", "40P01")
 
 
-def _write_record(resource: str, leader: Leader, attempt: Attempt, result: bytes) -> str:
+def _record(resource: str, leader: Leader, attempt: Attempt, result: bytes) -> str:
     texts = ", ".join(map(_text, (resource, leader.holder, attempt.operation_id, attempt.effect, attempt.lane)))
-    return f"""INSERT INTO fencepost.operations (resource, holder, operation_id, effect, lane,
-        incarnation, term, log_index, attempt, applied_ns, digest, result)
-    SELECT {texts}, {leader.token.incarnation:d}, {leader.token.term:d}, {attempt.index:d}, {attempt.number:d},
-        {time.time_ns()}, {_bytes(attempt.digest)}, {_bytes(result)}"""
+    return f"""{texts}, '{leader.token.incarnation:d}', '{leader.token.term:d}', '{attempt.index:d}',
+        '{attempt.number:d}', '{time.time_ns()}', {_bytes(attempt.digest)}, {_bytes(result)}"""
 
 
 def _write_lane(resource: str, attempt: Attempt, incarnation: int, index: int) -> str:
@@ -124,9 +129,10 @@ def _write_lane(resource: str, attempt: Attempt, incarnation: int, index: int) -
     ON CONFLICT (resource, lane) DO UPDATE SET"""
 
 
+@lru_cache(maxsize=64)
 def _from_fence(resource: str, leader: Leader) -> str:
     return f"""FROM fencepost.fence WHERE resource = {_text(resource)} AND cluster = {_text(leader.cluster_id)}
-    AND incarnation = {leader.token.incarnation:d} AND term = {leader.token.term:d}
+    AND incarnation = '{leader.token.incarnation:d}' AND term = '{leader.token.term:d}'
     AND holder = {_text(leader.holder)}"""
 
 
@@ -136,4 +142,4 @@ def _text(value: str) -> str:
 
 
 def _bytes(value: bytes) -> str:
-    return f"decode('{value.hex()}', 'hex')"
+    return rf"E'\\x{value.hex()}'"

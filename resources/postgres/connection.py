@@ -243,7 +243,7 @@ class PostgresConnection:
             **overrides,
         }
         statements = [f"SET LOCAL {name} = {value}" for name, value in settings.items()]
-        return ";".join([*statements, DURABLE])
+        return ";".join([*statements, f"SELECT {DURABLE}"])
 
     async def _check_server(self, connection: Any, parameters: Mapping[str, str]) -> None:
         """Learn what the server can do. Raises :class:`Unsuitable` if it must not be written to."""

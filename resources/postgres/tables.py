@@ -139,9 +139,9 @@ REFUSALS_KEPT = 10_000
 # lock's last holder committed. A snapshot taken before the wait would not show its dedupe rows.
 BEGIN = "BEGIN ISOLATION LEVEL READ COMMITTED"
 
-DURABLE = """SELECT set_config('synchronous_commit', 'on', true)
-    WHERE current_setting('synchronous_commit') NOT IN ('on', 'remote_apply')"""
-"""Commits must be durable, so ``synchronous_commit`` is raised to on, unless it is the stronger remote_apply."""
+DURABLE = """CASE WHEN current_setting('synchronous_commit') <> 'remote_apply'
+    THEN set_config('synchronous_commit', 'on', true) END"""
+"""An expression that raises ``synchronous_commit`` to on, unless it is the stronger remote_apply."""
 
 # The ledger grows faster than its statistics are updated, so the planner would scan the whole table in every batch
 # until the next ANALYZE. The statement that locks the fence therefore disables sequential scans. The statement that

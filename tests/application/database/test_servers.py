@@ -12,6 +12,7 @@ from fencepost.application.worker.calls import CallHandler
 from fencepost.base.errors import Outcome
 from fencepost.outbox.capabilities import Success
 from fencepost.outbox.resource import AttemptStatus, AttemptWithMetadata
+from fencepost.resources.postgres.server import is_server
 from fencepost.resources.postgres.tables import READ_SERVER
 from fencepost.sources.handler_rows import rows_on
 
@@ -133,6 +134,16 @@ async def test_every_driver_names_the_server_and_applies_an_attempt_only_there(b
     bank.query("DROP SCHEMA fencepost CASCADE")
     assert await resource._find_server() == name_of(bank)
     assert not bank.query("SELECT to_regnamespace('fencepost')")[0][0]
+
+
+@using("postgres:psycopg2")
+async def test_the_condition_of_the_scripts_holds_only_for_the_name_of_the_server(bank):
+    started, number = name_of(bank).split("/")
+    others = [f"{started}/{number}1", f"{started}/{number[1:]}", f"1{started[1:]}/{number}", "it's/1", ""]
+    with closing(bank.connect()) as connection, connection.cursor() as cursor:
+        cursor.execute("SET TimeZone = 'Asia/Tokyo'; SET DateStyle = 'German, DMY'; SET search_path = ''")
+        cursor.execute(f"SELECT {', '.join(map(is_server, (name_of(bank), *others)))}")
+        assert list(cursor.fetchone()) == [True] + [False] * len(others)
 
 
 @using("postgres:psycopg2")
