@@ -161,6 +161,8 @@ class _TypedEffect(PythonEffect):
         return self.effect._typed(super()._decode(attempt), attempt.operation_id, attempt.metadata)
 
     def _encode(self, context: EffectContext, result: Any) -> bytes:
+        if result is None:
+            return b"null"
         with suppress(Exception):  # The conversion may execute the application's code. Encoding reports its failure.
             result = plain(result)
         return super()._encode(context, result)

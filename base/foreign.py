@@ -8,12 +8,12 @@ from typing import Any, TypeAliasType, get_args, get_origin
 
 
 def is_instance(value: object, module: str, *names: str) -> bool:
-    return _inherits(value.__class__.__mro__, module, names)
+    return _inherits(value.__class__, module, names)
 
 
 @lru_cache(maxsize=1024)
-def _inherits(classes: tuple[type, ...], module: str, names: tuple[str, ...]) -> bool:
-    return any(each.__module__.startswith(module) and each.__name__ in names for each in classes)
+def _inherits(kind: type, module: str, names: tuple[str, ...]) -> bool:
+    return any(each.__module__.startswith(module) and each.__name__ in names for each in kind.__mro__)
 
 
 def is_lazy_text(value: object) -> bool:

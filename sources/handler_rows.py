@@ -5,9 +5,9 @@ run. So a default id is derived from the handler's command, and a redone handler
 """
 
 import re
-from collections import Counter
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from collections import defaultdict
+from collections.abc import Callable
+from contextlib import suppress
 
 from ..base.errors import CommandInvalid
 from ..base.metadata import check_metadata
@@ -32,7 +32,7 @@ class HandlerRows:
     def __init__(self, cluster_id: str, attempt: Attempt) -> None:
         self._cluster_id = cluster_id
         self._attempt = attempt
-        self._counts = Counter[tuple[str, ...]]()
+        self._counts = defaultdict[tuple[str, ...], int](int)
 
     def next_id(self, command: Command) -> str:
         """Derive the next row's id. The payload is left out, because it may differ in each execution."""
@@ -48,13 +48,10 @@ class HandlerRows:
         return command
 
 
-@contextmanager
-def lent_to_handler(driver: object, cluster_id: str, attempt: Attempt) -> Iterator[None]:
+def lend_to_handler(driver: object, cluster_id: str, attempt: Attempt) -> Callable[[], object]:
+    """Returns the function that ends the loan."""
     _lent[id(driver)] = HandlerRows(cluster_id, attempt)
-    try:
-        yield
-    finally:
-        _lent.pop(id(driver), None)
+    return lambda: _lent.pop(id(driver), None)
 
 
 def rows_on(driver: object) -> HandlerRows | None:

@@ -84,5 +84,6 @@ class DatabaseRunner(HandlerRunner):
 
         A record without one would say that the command was not applied, so compute the one that the cluster has.
         """
-        digest = attempt.digest or digest_fields(self.name, attempt.effect, attempt.lane, attempt.payload)
-        return attempt._replace(digest=digest)
+        if attempt.digest:
+            return attempt
+        return attempt._replace(digest=digest_fields(self.name, attempt.effect, attempt.lane, attempt.payload))

@@ -7,8 +7,7 @@ A failure in between leaves the command in doubt.
 """
 
 from collections.abc import Callable
-from contextlib import ExitStack
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from ...base.foreign import is_instance
@@ -16,9 +15,8 @@ from ...base.foreign import is_instance
 
 @dataclass
 class SessionWatch:
-    """Listens to a session until ``stack`` ends. Its methods are synchronous, also with an async session."""
+    """Listens to a session until :meth:`close`. Its methods are synchronous, also with an async session."""
 
-    stack: ExitStack
     before_statement: Callable[[], None]
     before_commit: Callable[[], None]
     """These two callbacks refuse the statement or the commit by raising."""
@@ -26,25 +24,50 @@ class SessionWatch:
     """Makes the record unfinished again. It is given the ledger's connection."""
     own: Any = None
     """SQLAlchemy's connection to the ledger."""
+    _session: Any = None
+    _listening: list[tuple[Any, Callable[..., Any]]] = field(default_factory=list)
 
-    def begin(self, target: Any) -> tuple[Any, Any]:
-        """Enter the transaction of a session or connection. Returns it, and the driver's connection to the ledger."""
-        context = (target.get_transaction() or target.begin()).__enter__()
+    def begin(self, target: Any) -> Any:
+        """Enter the transaction of a session or connection, and return it."""
+        context = self._context = (target.get_transaction() or target.begin()).__enter__()
         self.own, self._others = target, set[Any]()
         if is_instance(target, "sqlalchemy", "Session"):
-            self.own = target.connection()
+            self._session, self.own = target, target.connection()
             self._listen(target, "after_begin", lambda _, __, connection: self._joined(connection))
             for connection, *_ in context._connections.values():  # A hook may have opened some already.
                 self._joined(connection)
         self._listen(self.own, "commit", self._committing)
-        self._listen(self.own, "before_cursor_execute", lambda *_: self.before_statement())
-        return context, self.own.connection.driver_connection
+        self._listen(self.own, "before_cursor_execute", self._executing)
+        return context
 
-    def _listen(self, target: Any, name: str, listener: Callable[..., None]) -> None:
-        from sqlalchemy import event
+    @property
+    def must_flush(self) -> bool:
+        return self._session is not None and not self._session._is_clean()
 
-        event.listen(target, name, listener)
-        self.stack.callback(event.remove, target, name, listener)
+    @property
+    def is_intact(self) -> bool:
+        """Whether SQLAlchemy still has the transaction and its connection."""
+        is_active = self._context.is_active and (self._session is None or self._session.is_active)
+        return bool(is_active and self.own.in_transaction() and self.own.connection.is_valid)
+
+    def close(self) -> None:
+        while self._listening:
+            listeners, listener = self._listening.pop()
+            listeners.remove(listener)
+
+    def _listen(self, target: Any, name: str, listener: Callable[..., Any]) -> None:
+        """Do what ``event.listen`` does, but without its registry, which costs as much as a handler's statement."""
+        event = getattr(target.dispatch, name).for_modify(target.dispatch)
+        while hasattr(event, "local"):  # A connection's event joins its own listeners with those of its engine.
+            event = event.local
+        if target is not self._session:
+            target._has_events = True
+        event.listeners.append(listener)
+        self._listening.append((event.listeners, listener))
+
+    def _executing(self, _: Any, __: Any, statement: str, parameters: Any, *___: Any) -> tuple[str, Any]:
+        self.before_statement()
+        return statement, parameters
 
     def _joined(self, connection: Any) -> None:
         if connection is not self.own and connection not in self._others:

@@ -7,7 +7,7 @@ an event loop.
 import asyncio
 import sqlite3
 from collections.abc import AsyncIterator, Callable
-from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from typing import Any
 
 from ...base.errors import ConfigurationError
@@ -18,7 +18,7 @@ from ...resources.python.endings import printable
 from ...resources.python.runner import Leader
 from ...resources.sqlite.connection import primary_code
 from ...sources.drivers import Database, Steps, Work, run, run_async
-from ...sources.handler_rows import lent_to_handler
+from ...sources.handler_rows import lend_to_handler
 from . import durability, roles, scripts
 from .connections import borrow, driver_finder, is_django, resolved
 from .scripts import MUST_NOT_COMMIT
@@ -51,11 +51,10 @@ class Transaction:
         self._recorded: tuple[Attempt, bytes] | None = None
         self.withheld: tuple[Attempt, bytes] | None = None
         """A result that must be written after the commit, because that includes other databases."""
-        self.inherited = is_instance(connection, "sqlalchemy", *_SQLALCHEMY) and connection.in_transaction()
+        self._is_sqlalchemy = is_instance(connection, "sqlalchemy", *_SQLALCHEMY)
+        self.inherited = self._is_sqlalchemy and connection.in_transaction()
         """Whether the transaction was open already. It is then not repeated, since a hook may have prepared it."""
-        self._lent_idle = not is_instance(connection, "sqlalchemy", *_SQLALCHEMY) and (
-            is_django(connection) or _is_idle(connection)
-        )
+        self._lent_idle = not self._is_sqlalchemy and (is_django(connection) or _is_idle(connection))
         """Whether our statements are sure to be the first. With SQLAlchemy, a listener can always come earlier."""
         self.rolled_back = False
         """Whether the handler's SQL has ended the transaction, so that later statements may have committed alone."""
@@ -100,9 +99,9 @@ class Transaction:
         On PostgreSQL, the ledger's statements run as ``role``, whichever role a hook or the handler takes.
         """
         self._attempt, self._role = attempt, role
-        self._stack.enter_context(lent_to_handler(self._database.driver, leader.cluster_id, attempt))
+        self._stack.callback(lend_to_handler(self._database.driver, leader.cluster_id, attempt))
         if is_instance(self._driver, "asyncpg", "Connection") and _is_idle(self._driver):
-            await self.run(LedgerSteps.one_by_one, ["SELECT 1"])  # This makes SQLAlchemy send its BEGIN.
+            await self._send_begin()
         if not self.is_sqlite and await self._send(
             scripts.before_handler(self._resource, leader, attempt, timeout_s, role)
         ):
@@ -116,6 +115,14 @@ class Transaction:
         elif not outcome:
             await self.run(LedgerSteps.enter_sqlite)
         return outcome
+
+    async def _send_begin(self) -> None:
+        """SQLAlchemy's adapter of asyncpg would send BEGIN only with its own first statement, after our script."""
+        adapter: Any = self._database.driver
+        try:
+            await adapter._start_transaction()
+        except Exception:  # Use a statement, so that SQLAlchemy notices a broken connection.
+            await self.run(LedgerSteps.one_by_one, ["SELECT 1"])
 
     async def lend(self, handler: Callable[..., Any], *arguments: Any) -> Any:
         """Call ``handler(*arguments, connection)``, which may not end the transaction, and write its ORM changes."""
@@ -138,7 +145,7 @@ class Transaction:
         # pool. It would then roll back without an error. These calls raise in that case.
         if is_django(self.connection):
             self.connection.validate_no_broken_transaction()
-        elif self._driver is not self.connection:
+        elif self._session and not self._session.is_intact:
             await self._execute(_describe)
         script = scripts.after_handler(self._resource, leader, attempt, result, self._role, lent_idle=self._lent_idle)
         try:
@@ -159,9 +166,9 @@ class Transaction:
         self._lent = True
         try:
             result = await resolved(handler(*arguments, self.connection))
-            if is_instance(self.connection, "sqlalchemy", *_SQLALCHEMY) and not self.connection.in_transaction():
+            if self._is_sqlalchemy and not self.connection.in_transaction():
                 raise RuntimeError(MUST_NOT_COMMIT)
-            if is_instance(self.connection, "sqlalchemy", "Session", "AsyncSession"):
+            if self._session and self._session.must_flush:
                 await resolved(self.connection.flush())
             return result
         except sqlite3.DatabaseError as error:
@@ -174,13 +181,9 @@ class Transaction:
     async def begin(self) -> None:
         """Begin in the way that makes the driver refuse a handler's ``commit()``, and any write after a rollback."""
         connection, stack = self.connection, self._stack
-        if is_instance(connection, "sqlalchemy", *_SQLALCHEMY):
-            listeners = stack.enter_context(ExitStack())  # This ends last, so listeners outlast the commit.
-            watch = SessionWatch(listeners, self._require_open, self._refuse_commit_of_handler, self._withhold_result)
-            self._session = watch
-            context, self._driver = await self._synchronously(watch.begin)
-            stack.push_async_exit(lambda *raised: self._synchronously(lambda _: context.__exit__(*raised)))
-        elif isinstance(connection, sqlite3.Connection):
+        if self._is_sqlalchemy:
+            return self._begun(await self._synchronously(self._begin_in_sqlalchemy))
+        if isinstance(connection, sqlite3.Connection):
             if not connection.in_transaction:
                 connection.execute("BEGIN IMMEDIATE")
             stack.push(self._end_sqlite)
@@ -214,8 +217,19 @@ class Transaction:
                 f"connect returned a {type(connection).__module__}.{type(connection).__name__}",
                 next_step="return a connection of sqlite3, psycopg, psycopg2, asyncpg or Django, or use SQLAlchemy",
             )
-        database = self._database = await self._execute(_describe)
-        self._steps, self.is_sqlite = LedgerSteps(self._resource, database), database.sqlite
+        return self._begun(await self._execute(_describe))
+
+    def _begin_in_sqlalchemy(self, target: Any) -> Database:
+        """This is one step, because an async session starts a greenlet for each."""
+        watch = self._session = SessionWatch(self._require_open, self._refuse_commit_of_handler, self._withhold_result)
+        self._stack.callback(watch.close)  # This is called last, so the listeners outlast the commit.
+        context = watch.begin(target)
+        self._stack.push_async_exit(lambda *raised: self._synchronously(lambda _: context.__exit__(*raised)))
+        self._driver = watch.own.connection.driver_connection
+        return run(watch.own, _describe)
+
+    def _begun(self, database: Database) -> None:
+        self._database, self._steps, self.is_sqlite = database, LedgerSteps(self._resource, database), database.sqlite
 
     async def begin_reading(self) -> None:
         """Like :meth:`begin`, but without SQLite's write lock, which a handler may hold for long."""
@@ -315,10 +329,10 @@ async def _enter(stack: AsyncExitStack, context: Any) -> Any:
 
 def _is_idle(driver: Any) -> bool:
     """Whether the database has reported that no transaction is open. False for an unknown driver."""
+    if is_instance(driver, "psycopg", "BaseConnection", "connection"):
+        return not (getattr(driver, "pgconn", None) or driver.info).transaction_status
     if is_instance(driver, "asyncpg", "Connection"):
         return not driver.is_in_transaction()
-    if is_instance(driver, "psycopg", "BaseConnection", "connection"):
-        return not driver.info.transaction_status
     return not getattr(driver, "in_transaction", True)
 
 
