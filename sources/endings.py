@@ -31,6 +31,8 @@ PAUSE_S = 0.01
 """The pause between two writes, so that a flood of endings leaves the database to the application."""
 SUCCESS_PAUSE_S = 0.1
 """The longer pause if only plain successes without follow-ups wait. Under load, each new stamp writes them anyway."""
+BUSY_ENDINGS = 8
+"""After a write of this many endings, successes with follow-ups take the longer pause too, unless those wait for it."""
 SCANNED_AT_ONCE = 4096
 """While a gap is being filled, endings are written in batches of about this many."""
 VISITED_AT_ONCE = 1000
@@ -51,7 +53,7 @@ class EndingKeeper:
         self._writing: list[KeptEnding] = []
         """The endings of the current write, or of one that has failed."""
         self._written_at = self._wake_at = 0.0
-        self._keeps = self._is_urgent = False
+        self._keeps = self._is_urgent = self._is_busy = False
         self._has_gap = False
         """Whether an ending since the stored stamp may be neither in the table nor on its way there."""
         self._scan: Iterator[list[KeptEnding]] | None = None
@@ -108,7 +110,8 @@ class EndingKeeper:
         if not endings:
             return False
         before = bool(self._unwritten), self._is_urgent
-        self._is_urgent = self._is_urgent or any(map(_is_urgent, endings))
+        with_follow_ups = self.wait.is_needed or not self._is_busy
+        self._is_urgent = self._is_urgent or any(_is_urgent(each, with_follow_ups) for each in endings)
         if len(self._unwritten) >= UNWRITTEN_MAX:
             self._has_gap = True
         else:
@@ -150,7 +153,7 @@ class EndingKeeper:
         return not self._has_gap
 
     async def _written(self) -> None:
-        self._writing = []
+        self._writing, self._is_busy = [], len(self._writing) >= BUSY_ENDINGS
         self.wait.stored(self._collected_ns)
 
     def _changed_since(self, since_ns: int) -> Iterator[list[KeptEnding]]:
@@ -208,8 +211,8 @@ class EndingKeeper:
         )
 
 
-def _is_urgent(ending: KeptEnding) -> bool:
-    return not ending.is_plain or bool(ending.follow_up) or ending.id.startswith(FOLLOW_UP_PREFIX)
+def _is_urgent(ending: KeptEnding, with_follow_ups: bool) -> bool:
+    return not ending.is_plain or (with_follow_ups and bool(ending.follow_up or ending.id.startswith(FOLLOW_UP_PREFIX)))
 
 
 def _is_plain(command: CommandRecord) -> bool:

@@ -66,9 +66,12 @@ class WaitForEndings:
         self._waiting: tuple[asyncio.TimerHandle, Callable[[], None]] | None = None
         """The timer that ends the wait if no write does, and the function to call when the wait has ended."""
         self._is_late = False
+        self.is_needed = False
+        """Whether any follow-up has had to wait."""
 
     def unkept_from_ns(self, then: Callable[[], None]) -> int:
         """The time up to which endings have been stored. ``then`` is called when that time changes."""
+        self.is_needed = True
         if self._is_late:
             return TIME_NS_MAX
         self._waiting = self._waiting or (self._node_loop.call_later(HOLD_S, self._end, True), then)

@@ -417,3 +417,27 @@ async def test_restore_under_a_late_clock_uses_the_time_of_the_stamp(bank, monke
     async with bank.node(KEEP * keeps):
         await bank.reach(**dict.fromkeys(names, "in-doubt"), later="committed")
         assert not [each for each in await bank.findings() if each.cause == "clock"]
+
+
+@only_sqlite
+async def test_a_busy_source_gathers_successes_but_keeps_a_failure_at_once(bank, monkeypatch):
+    def stored():
+        rows = bank.shop.execute("SELECT endings FROM fencepost_endings").fetchall()
+        return {each.id for (text,) in rows for each in decode(text, plain=True)}
+
+    async def run_with_report(name):
+        await bank.shop.client.submit(Command(name, "bank", "charge", "", 1), wait=Wait.COMMITTED)
+        await eventually_async(lambda: name in dict(bank.reports))
+
+    monkeypatch.setattr(endings, "BUSY_ENDINGS", 1)
+    monkeypatch.setattr(endings, "PAUSE_S", 0)
+    monkeypatch.setattr(endings, "SUCCESS_PAUSE_S", 3600)
+    monkeypatch.setattr(exchange, "REFRESH_S", 3600)
+    async with bank.node():
+        await run_with_report("first")
+        await eventually_async(lambda: "first" in stored())
+        for name in ("second", "third", "fourth"):
+            await run_with_report(name)
+        assert "third" not in stored()
+        await run_with_report("fail")
+        await eventually_async(lambda: "fail" in bank.kept() and "third" in stored())
