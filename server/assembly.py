@@ -186,7 +186,7 @@ class WiredNode:
             loop=ports.event_loop,
             permits=self.hold,
         )
-        loop.before_write = self.effects.before_write
+        loop.join_writes(self.effects.before_write)
         self.effects.redefine(definitions)
         self.effects.replacements.advance(None)  # No call is running yet, so this adds every resource.
         self.transport = loop.transport = ports.transport(self.identity, loop)

@@ -182,7 +182,7 @@ class EffectsCoordinator(LoopObserver):
             self._notify_idle()
 
     def before_write(self, proposals: Sequence[tuple[int, bytes]], first_index: int) -> None:
-        """See ``RaftLoop.before_write``."""
+        """See ``RaftLoop.join_writes``."""
         if self.acting is not None:
             self.acting.before_write(proposals, first_index)
 

@@ -56,6 +56,8 @@ from .waiters.transfers import TransferSink
 _LOG = get_logger("fencepost.node")
 _STOPPED = Refused("NOT_LEADER", "", "the node is stopping")
 
+type Joiner = Callable[[Sequence[tuple[int, bytes]], int], None]
+
 WRITES_UNDER_WAY_MAX = 2
 """Proposals wait while this many writes are pending (group commit)."""
 DEFERRAL_NS = 10_000_000
@@ -81,11 +83,7 @@ class RaftLoop:
         self.snapshots: SnapshotKeeper | None = None
         self.entries: LogReader | None = None
         self.divergence: DivergenceWatch | None = None
-        self.before_write: Callable[[Sequence[tuple[int, bytes]], int], None] | None = None
-        """Gets the entries and the first index of a write for clients, if all the log before that write is applied.
-
-        What it proposes is appended in the same write, after those entries.
-        """
+        self._joiners: list[Joiner] = []
         self._listeners: dict[type, list[Callable[[str, Any], None]]] = {
             kind: [] for kind in (Stalled, MachineMessage, NodeReport)
         }
@@ -156,6 +154,13 @@ class RaftLoop:
     def listen[M](self, kind: type[M], listener: Callable[[str, M], None]) -> None:
         """Pass the peers' messages of this kind, which the core does not handle, to ``listener``."""
         self._listeners[kind].append(self.guarded(listener))
+
+    def join_writes(self, joiner: Joiner) -> None:
+        """Show ``joiner`` the entries and the first index of a write for clients, if the log before it is applied.
+
+        What it proposes is appended in the same write, after those entries.
+        """
+        self._joiners.append(joiner)
 
     def start(self) -> None:
         # The log store calls back on its own thread. Switch to the node's loop once per sync, however many entries the
@@ -496,9 +501,10 @@ class RaftLoop:
         internal, has_clients = bool(self._buffer.internal), bool(self._buffer.clients)
         batches = self._buffer.take()
         proposals = [(kind, item) for kind, data, _, _ in batches for item in data]
-        if self.before_write and has_clients and self.applier.last_applied == self.raft.log.last_index:
+        if has_clients and self.applier.last_applied == self.raft.log.last_index:
             self._will_propose = True
-            self.before_write(proposals, self.raft.log.last_index + 1)
+            for joiner in self._joiners:
+                joiner(proposals, self.raft.log.last_index + 1)
             self._will_propose = False
             batches += (more := self._buffer.take())
             proposals += [(kind, item) for kind, data, _, _ in more for item in data]
