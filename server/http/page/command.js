@@ -94,7 +94,9 @@ function foldAttempts(steps) {
 function history({ history: steps, holders }) {
   const repeated = (row) => row.first && row.first.attempt !== row.attempt;
   const columns = {
-    Time: (row) => [time((row.first ?? row).time_ns, 3), repeated(row) && h("small", "to\u00a0", time(row.time_ns, 3))],
+    Time: (row) => [
+      time((row.first ?? row).time_ns, true), repeated(row) && h("small", "to\u00a0", time(row.time_ns, true)),
+    ],
     State: stateBadge,
     Attempt: (row) => (repeated(row) ? `${row.first.attempt}–${row.attempt}` : row.attempt || null),
     Token: (row) => row.token && [code(token(row.token)), " ", muted(holders.get(token(row.token)))],

@@ -33,7 +33,7 @@ const DECISIONS = [
       + "This cannot be undone.",
   },
   {
-    label: "Discard", verb: "discard", states: ["dead"],
+    label: "Discard", verb: "discard", states: ["dead"], noun: "dead letter",
     consequence: "It becomes failed and will never be executed. This cannot be undone.",
   },
   {
@@ -46,7 +46,8 @@ export const DECIDABLE = [...new Set(DECISIONS.flatMap((each) => each.states))];
 const applies = ({ verb, states }, { state, discardable, replaced_by: successor }) =>
   states.includes(state) && !successor && (state !== "failed" || verb !== "discard" || discardable);
 /** A command whose cancellation was requested is redriven only on its own page. */
-const appliesInBulk = (decision, row) => applies(decision, row) && !(decision.verb === "redrive" && row.cancel_asked_ns);
+const appliesInBulk = (decision, row) =>
+  applies(decision, row) && !(decision.verb === "redrive" && row.cancel_asked_ns);
 export const isDecidable = (row) => DECISIONS.some((each) => appliesInBulk(each, row));
 
 const note = (label = "Note (optional)", required = false) =>

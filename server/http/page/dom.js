@@ -101,10 +101,11 @@ export function duration(seconds) {
 }
 
 /** Local time, with the date unless it is today. */
-export function time(nanoseconds, fractionalSecondDigits) {
+export function time(nanoseconds, showsMilliseconds) {
   if (!nanoseconds) return null;
   const date = new Date(nanoseconds / 1e6);
   const day = date.toDateString() === new Date().toDateString() ? "" : `${date.toLocaleDateString("sv")} `;
-  const format = { hour: "2-digit", minute: "2-digit", second: "2-digit", fractionalSecondDigits };
-  return h("time", { title: date.toISOString() }, day + date.toLocaleTimeString("en-GB", format));
+  // A locale's format with options would take longer than all the rest of a list's row.
+  const fraction = showsMilliseconds ? date.toISOString().slice(-5, -1) : "";
+  return h("time", { title: date.toISOString() }, day + date.toTimeString().slice(0, 8) + fraction);
 }

@@ -52,7 +52,8 @@ function poller(load, accept, backoff) {
 const refreshCluster = poller(async () => assess(await get("cluster")), (data, error) => {
   if (data && (!cluster || failure || data.leader?.term !== cluster.leader?.term)) refreshView();
   // A cluster that was restored or founded anew has other commands at the indexes of the selected ones.
-  if (data && cluster && data.best.history.origin !== cluster.best.history.origin) navigate();
+  const [before, now] = [cluster, data].map((each) => each?.best.history.origin);
+  if (before && now && before !== now) navigate();
   failure = error;
   if (data) sample(data, route.name === "cluster");
   if (denied()) {

@@ -64,7 +64,7 @@ const list = (rows) => table(rows, {
   Offset: (row) => h("span", { title: `Key ${row.key}` }, count(Number(row.offset))),
   Stream: (row) => row.stream
     && [link(code(row.stream), "records", { stream: row.stream }), h("small", `version ${count(Number(row.version))}`)],
-  Time: (row) => time(row.time_ns, 3),
+  Time: (row) => time(row.time_ns, true),
   "Data.wide": ({ text, base64 }) => [
     base64 !== undefined && badge("base64"),
     h("pre", text.slice(0, TEXT_LENGTH_MAX)),

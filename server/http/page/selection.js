@@ -28,9 +28,9 @@ function select(rows, selected) {
 async function selectAll(findMore) {
   clearSelection();
   const own = found = [];
+  changed(); // The regular refreshes show the progress.
   try {
     for (let cursor; cursor !== null;) {
-      changed();
       const page = await findMore(cursor);
       if (own !== found) return;
       own.push(...page.rows.filter(isDecidable));
@@ -74,7 +74,7 @@ export function selectionControls(cluster, rows, isOutdated, findMore) {
       h("label.choice", checkbox(cluster, null, rows, isOutdated), muted("Select this page")),
       h("button", { disabled: isOutdated, onclick: () => selectAll(findMore) }, "Select all matches")),
     h("div.card.selection", { role: "group", "aria-label": "Selection" }, Boolean(found || chosen.length) && [
-      h("b", { role: "status" }, found ? `Searching: ${count(found.length)} so far` : `${count(chosen.length)} selected`),
+      h("b", { role: "status" }, found ? `${count(found.length)} found so far` : `${count(chosen.length)} selected`),
       h("small", !found && "Enter on a checkbox leads here."),
       h("div.buttons", bulkActions(cluster, chosen, () => select(chosen, false))),
       h("button", { onclick: clear }, "Clear"),

@@ -103,7 +103,7 @@ const DESCRIPTIONS = {
 export function recentEvents({ happened }) {
   const rows = happened.filter((event) => event.event !== "follows").slice(-100).reverse();
   return rows.length > 0 && section("Recent events", folded(rows, {
-    Time: (row) => time(row.time_ns, 3),
+    Time: (row) => time(row.time_ns, true),
     Node: (row) => row.node,
     Term: (row) => row.term,
     "Event.wide": (row) => DESCRIPTIONS[row.event]?.(row) ?? row.event,
