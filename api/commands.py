@@ -49,6 +49,21 @@ class CommandSummary(Struct, kw_only=True):
         return self.result
 
 
+class BriefCommand(Struct, array_like=True, gc=False):
+    """Those fields of a command that a request about many commands needs, as an array in this order."""
+
+    id: str
+    resource: str
+    lane: str | None
+    state: CommandState
+    index: Int64
+    place: Int64
+    attempt: int
+    not_before_ns: Int64 | None
+    cancel_asked_ns: Int64 | None
+    discardable: bool
+
+
 class Transition(Struct):
     """One step of a command's history, and the log entry that caused it."""
 
@@ -125,6 +140,7 @@ class CommandPage(QueryReply):
 
     commands: list[CommandSummary]
     next_after: int
+    brief: list[BriefCommand] | UnsetType = UNSET
 
 
 @method("command.list", READ, Consistency.LINEARIZABLE)
@@ -132,7 +148,8 @@ class ListCommands(Query[CommandPage], kw_only=True):
     """List commands. `search` matches a substring of the id and `error` a substring of the error, ignoring case.
 
     `since_ns` (inclusive) and `until_ns` (exclusive) limit the time of submission. `scheduled` selects or leaves out
-    the commands that are not due yet.
+    the commands that are not due yet. With `brief`, the commands are in the reply's `brief`. Version 0.8 ignores
+    `brief` and `prefix`, which matches the beginning of the id.
     """
 
     state: CommandState | None = None
@@ -148,15 +165,12 @@ class ListCommands(Query[CommandPage], kw_only=True):
     limit: int = 100
     after_index: int = 0
     scheduled: bool | None = None
+    prefix: str = ""
+    brief: bool = False
 
     @property
     def wanted_states(self) -> tuple[CommandState, ...]:
         return (self.state,) if self.state else self.states
-
-    def admits(self, submitted_ns: int, error: str) -> bool:
-        """Whether a command passes the filters by time and error."""
-        in_time = self.since_ns <= submitted_ns and (self.until_ns is None or submitted_ns < self.until_ns)
-        return in_time and self.error.casefold() in error.casefold()
 
 
 class Decision(Struct, omit_defaults=True):

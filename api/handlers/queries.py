@@ -15,9 +15,11 @@ from ...base.values import json_or_text
 from ...outbox.health.node_facts import NodeFacts
 from ...outbox.state.codec import ONLY_TO_CANCEL_NS
 from ...outbox.state.command_state import CommandState
+from ...outbox.state.filters import Filter, is_scheduled
 from ...outbox.state.follow_ups import find_command, follow_ups_of, origin_of, overtaken_by
-from ...outbox.state.listing import Filter, scan
+from ...outbox.state.listing import scan
 from ...outbox.state.machine import OutboxMachine
+from ...outbox.state.on_end import is_follow_up_id
 from ...outbox.state.operator_requests import may_be_discarded
 from ...outbox.state.receipt import enqueuing_entry, was_invalid
 from ...outbox.state.record import TERMINAL, CommandRecord
@@ -34,6 +36,7 @@ from .. import status as api
 from ..cluster import Activation, Election, Events, GetEvents, Stage
 from ..commands import (
     LIST_LIMIT_MAX,
+    BriefCommand,
     CommandDetail,
     CommandPage,
     CommandSummary,
@@ -48,8 +51,9 @@ from ..method import serves
 
 LIST_BYTES_MAX = 1 << 20
 """A page ends once its results and errors reach this size, so that it fits in a frame."""
-LIST_SCAN_MAX = 50_000
-"""The most commands that one call scans. If it is reached, the page is short and ``next_after`` says where to go on."""
+LIST_SCAN_MAX = 20_000
+"""A page ends once its search has taken about this many microseconds, and ``next_after`` says where to go on."""
+_FILTERS = ("resource", "effect", "lane", "prefix", "search", "error", "since_ns", "until_ns", "scheduled")
 
 
 @dataclass(kw_only=True)
@@ -313,16 +317,13 @@ class NodeQueries:
             finished_ns=command.finished_ns or None,
             result=json_or_text(command.result),
             error=command.error or None,
-            not_before_ns=command.not_before_ns if 0 < command.not_before_ns < ONLY_TO_CANCEL_NS else None,
-            scheduled=self._is_scheduled(command),
+            not_before_ns=_not_before_ns(command),
+            scheduled=command.not_before_ns > 0 and is_scheduled(command, self.now_ns()),
             cancel_asked_ns=command.cancel_ns or None,
             follows=origin_of(command),
             discardable=may_be_discarded(self.machine, command),
             replaced_by=replaced_by(command) or None,
         )
-
-    def _is_scheduled(self, command: CommandRecord) -> bool:
-        return command.state not in TERMINAL and self.now_ns() < command.not_before_ns < ONLY_TO_CANCEL_NS
 
     def may_have_been_applied(self, command: CommandRecord) -> bool:
         term = self.loop.raft.current_term
@@ -333,23 +334,32 @@ class NodeQueries:
     @serves(ListCommands)
     def command_list(self, request: ListCommands) -> CommandPage:
         limit = max(1, min(request.limit or 100, LIST_LIMIT_MAX))
-        found: list[CommandSummary] = []
-        next_after = last = size = scanned = 0
-        names = {"resource": request.resource, "effect": request.effect, "search": request.search}
-        wanted = Filter(states=request.wanted_states, lane=request.lane, **names)
-        newest_first = request.order == "newest"
-        for index, command, cost in scan(self.machine, wanted, request.after_index, newest_first=newest_first):
-            if len(found) == limit or scanned >= LIST_SCAN_MAX or size >= LIST_BYTES_MAX:
+        given = {name: getattr(request, name) for name in _FILTERS}
+        wanted = Filter(states=request.wanted_states, now_ns=self.now_ns(), **given)
+        found: list[CommandRecord] = []
+        next_after = last = size = spent = 0
+        for index, command, cost in scan(
+            self.machine, wanted, request.after_index, newest_first=request.order == "newest"
+        ):
+            if len(found) == limit or spent >= LIST_SCAN_MAX or size >= LIST_BYTES_MAX:
                 next_after = last
                 break
-            last, scanned = index, scanned + cost
-            if command is None or not request.admits(command.submitted_ns, command.error):
-                continue
-            if request.scheduled in (None, self._is_scheduled(command)):
-                found.append(self._summary(command))
+            last, spent = index, spent + cost
+            if command is not None:
+                found.append(command)
                 size += len(command.result) + len(command.error)
-                size += len(command.payload) // 16 if found[-1].follows else 0  # Parsing the payload took time.
-        return CommandPage(found, next_after)
+                if is_follow_up_id(command.operation_id):
+                    size += len(command.payload) // 16  # Its summary has to parse the payload.
+        if request.brief:
+            return CommandPage([], next_after, list(map(self._brief, found)))
+        return CommandPage(list(map(self._summary, found)), next_after)
+
+    def _brief(self, command: CommandRecord) -> BriefCommand:
+        return BriefCommand(
+            command.operation_id, command.resource, command.lane or None, command.state, command.index,
+            command.lane_position, command.attempt, _not_before_ns(command), command.cancel_ns or None,
+            may_be_discarded(self.machine, command),
+        )  # fmt: skip
 
     @serves(GetEvents)
     def events(self, request: GetEvents) -> Events:
@@ -361,6 +371,10 @@ class NodeQueries:
 def _activation(record: Any) -> Activation:
     resource, token, holder = record.activation.resource, Token.of(record.activation.token), record.activation.holder
     return Activation(record.index, record.time_ns, resource, token, holder, record.returned, record.in_doubt)
+
+
+def _not_before_ns(command: CommandRecord) -> int | None:
+    return command.not_before_ns if 0 < command.not_before_ns < ONLY_TO_CANCEL_NS else None
 
 
 def _token(token: FencingToken | None) -> Token | None:

@@ -3,7 +3,7 @@
 The cluster must remember a finished command for the whole retention period, to answer a client's retry with the
 original outcome. Keeping millions of them as objects would exhaust memory, and every snapshot would write them again.
 So they are encoded into *blocks*, and blocks are joined into *volumes*, which a snapshot writes to disk once. Only
-twenty bytes per command stay in memory, which is enough to recognise a new id without reading the disk.
+22 bytes per command stay in memory, which is enough to recognise a new id without reading the disk.
 
 Two rules must always hold:
 
@@ -13,10 +13,13 @@ Two rules must always hold:
   node stops instead (see ``Archive.failure``).
 """
 
+from bisect import bisect_left
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Hashable, Iterator, Sequence
 from itertools import groupby, islice, takewhile
+from operator import attrgetter
 from struct import Struct
+from typing import Any, NamedTuple
 
 import google_crc32c
 from msgspec import Raw
@@ -28,11 +31,19 @@ from .record import CommandRecord
 
 VOLUME_BYTES = 8 << 20
 CACHED_BLOCKS = 16
+CACHED_SEARCHES = 3
 
 _BUCKET_MASK = (1 << 17) - 1
 _KEY = Struct("<q").pack
 _RECORD = Struct("<qI")
 """The hash of an id and the number of its block. Hashes differ between processes and are never stored."""
+
+
+class Matches(NamedTuple):
+    """Some commands of a block. Both sequences are sorted, so they need not be in the same order."""
+
+    indexes: Sequence[int]
+    positions: Sequence[int]
 
 
 class Archive:
@@ -74,6 +85,7 @@ class Archive:
         self._front: tuple[Head, list[Run]] = Head([], [], []), []
         self._heads: dict[int, tuple[Head, list[Run]]] = {}
         self._records: dict[int, list[Raw]] = {}
+        self._matches: dict[Hashable, dict[int, Matches]] = {}
 
     @property
     def next_number(self) -> int:
@@ -85,6 +97,7 @@ class Archive:
         head, data = encode_block(commands)
         block = self.loose_block(data)
         self.register(block, head)
+        block.note_texts([each.lane for each in commands], [each.error for each in commands])
         number = self.next_number - len(self.loose)
         # The first volumes are kept small, so that even a short test or simulation joins blocks into volumes.
         if len(self.loose) >= 2 + number // 2 or sum([each.size for each in self.loose]) >= VOLUME_BYTES:
@@ -99,7 +112,7 @@ class Archive:
         """Add a block after the existing ones, and enter its commands' ids in the lookup table."""
         self._buckets = self._buckets or [b""] * (_BUCKET_MASK + 1)
         number, buckets, pack = self.next_number, self._buckets, _RECORD.pack
-        _summarize(block, head)
+        block.note_head(head)
         if self.blocks:
             while self._lows and self._lows[-1].indexes[0] > block.indexes[0]:
                 self._lows.pop()
@@ -170,10 +183,40 @@ class Archive:
         self.read_cost += 4
         return decode_record(head.ids[position], head.indexes[position], runs[position], records[position])
 
-    def members(self, number: int) -> Iterator[tuple[int, str, Run, int]]:
-        """Yield (log index, id, run, position in the block) for a block's commands, except forgotten or hidden ones."""
+    def column(self, number: int, name: str) -> Sequence[Any]:
+        """One field of all the commands of a block, by position. Forgotten and hidden commands are included."""
+        if name in ("operation_id", "error"):
+            self.read_cost += 100 + self.blocks[number].size // 1024
+            return self._read(number, Block.errors if name == "error" else Block.ids)
         head, runs = self._head(number)
-        members = ((head.indexes[at], head.ids[at], runs[at], at) for at in range(self._start(number), len(runs)))
+        return head.indexes if name == "index" else list(map(attrgetter(name), runs))
+
+    def maybe_in_lane(self, number: int, lane: str) -> list[int]:
+        if not self.blocks[number].lane_marks:
+            self.column(number, "error")
+        return self.blocks[number].maybe_in_lane(lane)
+
+    def may_have_in_id(self, number: int, part: str) -> bool:
+        """False if no id in the block contains this text. It is several times as fast as decoding the ids."""
+        self.read_cost += 20
+        return part.encode(errors="surrogatepass") in self._read(number, Block.encoded_head)
+
+    def matches_of(self, search: Hashable) -> dict[int, Matches]:
+        """Where a search keeps its matches by block, so that its next page need not read overlapping blocks again."""
+        found = self._matches[search] = self._matches.pop(search, {})
+        if len(self._matches) > CACHED_SEARCHES:
+            del self._matches[next(iter(self._matches))]
+        return found
+
+    def members(self, number: int, positions: Sequence[int] | None = None) -> Iterator[tuple[int, str, Run, int]]:
+        """Yield (log index, id, run, position in the block) for a block's commands, or for those at sorted positions.
+
+        Forgotten and hidden commands are left out.
+        """
+        head, runs = self._head(number)
+        positions = range(len(runs)) if positions is None else positions
+        left = positions[bisect_left(positions, self._start(number)) :]
+        members = ((head.indexes[at], head.ids[at], runs[at], at) for at in left)
         return (each for each in members if (number, each[0]) not in self.hidden) if self.hidden else members
 
     def __iter__(self) -> Iterator[CommandRecord]:
@@ -193,14 +236,17 @@ class Archive:
     def _cached[T](self, cache: dict[int, T], number: int, read: Callable[[Block], T]) -> T:
         if number not in cache:
             self.read_cost += 100 + self.blocks[number].size // 1024
-        try:
-            found = cache[number] = cache.pop(number, None) or read(self.blocks[number])
-        except StorageError as error:
-            self.failure = error
-            raise
+        found = cache[number] = cache.pop(number, None) or self._read(number, read)
         if len(cache) > CACHED_BLOCKS:
             del cache[next(iter(cache))]
         return found
+
+    def _read[T](self, number: int, read: Callable[[Block], T]) -> T:
+        try:
+            return read(self.blocks[number])
+        except StorageError as error:
+            self.failure = error
+            raise
 
     # -- forgetting --------------------------------------------------------------------------------
 
@@ -227,6 +273,8 @@ class Archive:
 
     def _drop_first(self) -> Block:
         block = self.blocks.pop(self.first)
+        for matches in self._matches.values():
+            matches.pop(self.first, None)
         self.first, self.skipped = self.first + 1, 0
         if not self.volumes:
             self.loose.popleft()
@@ -253,16 +301,11 @@ class Archive:
                 block.volume, block.offset = volume, block.offset - end + len(data)
         else:
             self.loose[0] = new = Block(Volume(VolumeName(self.first, len(data), 0), data), 0)
-        _summarize(new, head)
+        new.note_head(head)
         self.blocks[self.first], self.skipped, self._front = new, 0, _spread(head)
-        self._heads.pop(self.first, None)
-        self._records.pop(self.first, None)
+        for cache in self._heads, self._records, *self._matches.values():
+            cache.pop(self.first, None)
         return new.hash - old.hash
-
-
-def _summarize(block: Block, head: Head) -> None:
-    block.indexes = memoryview(Struct(f"{len(head.ids)}Q").pack(*sorted(head.indexes))).cast("Q")
-    block.states = tuple({run.state: None for run in head.runs})
 
 
 def _spread(head: Head) -> tuple[Head, list[Run]]:

@@ -4,7 +4,8 @@ The head has what lookups, counts and retention need; the body has payloads and 
 the head can be read alone. Blocks enter the state digest: a change to these bytes needs a new feature level.
 """
 
-from collections.abc import Sequence
+from array import array
+from collections.abc import Iterable, Sequence
 from itertools import accumulate, groupby
 from operator import attrgetter
 from struct import Struct
@@ -49,6 +50,36 @@ class _Compact(NamedTuple):
     receipt: bytes = b""
 
 
+class _Ids(msgspec.Struct, array_like=True, gc=False):
+    """The beginning of a head."""
+
+    ids: list[str]
+
+
+class _Texts(msgspec.Struct, array_like=True, gc=False):
+    """The beginning of a stored command, whether it is compact or full. Only a full one is long enough for an error."""
+
+    compact_lane: str
+    second: msgspec.Raw
+    third: msgspec.Raw
+    full_lane: Any = None
+    payload: msgspec.Raw = msgspec.Raw()
+    digest: Any = None
+    index: int = 0
+    term: int = 0
+    submitted_ns: int = 0
+    state: Any = None
+    attempt: int = 0
+    failures: int = 0
+    lost_attempts: int = 0
+    token: msgspec.Raw = msgspec.Raw()
+    result: msgspec.Raw = msgspec.Raw()
+    error: str = ""
+
+
+ERRORS_KEPT = 512
+"""A block's summary has its distinct errors only if they have at most this many characters in total."""
+
 _HEADER = Struct(">IIII")
 """The header of a block: the length and checksum of the block's head, then the length and checksum of its body."""
 
@@ -56,6 +87,8 @@ _encode = msgspec.msgpack.Encoder().encode
 _decode_head = msgspec.msgpack.Decoder(Head).decode
 _decode_body = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
 _decode_compact = msgspec.msgpack.Decoder(_Compact).decode
+_decode_ids = msgspec.msgpack.Decoder(_Ids).decode
+_decode_texts = msgspec.msgpack.Decoder(list[_Texts]).decode
 _decode_rows = msgspec.msgpack.Decoder(list[HistoryRow]).decode
 _decode_full = msgspec.msgpack.Decoder(RecordOfRow).decode
 _plain, _of_row = attrgetter(*_Compact._fields[:-1]), attrgetter(*_Compact._fields)
@@ -109,17 +142,24 @@ def decode_record(operation_id: str, index: int, run: Run, record: msgspec.Raw) 
     return attach_metadata(command, {}, receipt)
 
 
+def _marks(lanes: Iterable[str]) -> array[int]:
+    return array("H", array("q", map(hash, lanes)).tobytes())[::4]
+
+
 class Block:
     """A block's location, and enough metadata to skip it in a listing. Reads raise :class:`StorageError`."""
 
-    __slots__ = ("header", "indexes", "offset", "size", "states", "volume")
+    __slots__ = ("header", "indexes", "lane_marks", "offset", "size", "summary", "volume")
     indexes: Sequence[int]
     """The log indexes of the block's commands, sorted."""
-    states: tuple[CommandState, ...]
+    summary: dict[str, tuple[Any, ...]]
+    """For some fields, the distinct values that the commands have. Of the times it has the lowest and the highest."""
 
     def __init__(self, volume: Volume, offset: int) -> None:
         self.volume = volume
         self.offset = offset
+        self.lane_marks = array("H")
+        """Two bytes of the hash of each command's lane. It is empty until :meth:`note_texts` is called."""
         self.header = volume.read(offset, _HEADER.size).ljust(_HEADER.size)
         head_bytes, _, body_bytes, _ = _HEADER.unpack(self.header)
         self.size: int = _HEADER.size + head_bytes + body_bytes
@@ -131,13 +171,47 @@ class Block:
         """The block's contribution to the state digest."""
         return int(google_crc32c.value(self.header)) ** 2
 
-    def head(self) -> Head:
+    def note_head(self, head: Head) -> None:
+        self.indexes = memoryview(Struct(f"{len(head.ids)}Q").pack(*sorted(head.indexes))).cast("Q")
+        self.summary = {name: tuple(set(map(attrgetter(name), head.runs))) for name in ("state", "resource", "effect")}
+        times = [run.submitted_ns for run in head.runs]
+        self.summary["submitted_ns"] = min(times), max(times)
+
+    def note_texts(self, lanes: Iterable[str], errors: Iterable[str]) -> None:
+        """Remember a little of what only the body has, so that a later search seldom needs to read the payloads."""
+        self.lane_marks = _marks(lanes)
+        if sum(map(len, distinct := set(errors))) <= ERRORS_KEPT:
+            self.summary["error"] = tuple(distinct)
+
+    def maybe_in_lane(self, lane: str) -> list[int]:
+        """The positions of the lane's commands, and seldom of others. :meth:`note_texts` must have been called."""
+        mark, marks = _marks([lane]), self.lane_marks
+        return [at for at, each in enumerate(marks) if each == mark[0]] if mark.tobytes() in marks.tobytes() else []
+
+    def encoded_head(self) -> bytes:
         head_bytes, checksum, _, _ = _HEADER.unpack(self.header)
-        return _decode_head(self._read(0, head_bytes, checksum))
+        return self._read(0, head_bytes, checksum)
+
+    def head(self) -> Head:
+        return _decode_head(self.encoded_head())
 
     def records(self) -> list[msgspec.Raw]:
+        return _decode_body(self._body())
+
+    def ids(self) -> list[str]:
+        return _decode_ids(self.encoded_head()).ids
+
+    def errors(self) -> list[str]:
+        """The error of each command. This also calls :meth:`note_texts`, if the block was loaded from a snapshot."""
+        texts = _decode_texts(self._body())
+        errors = [each.error for each in texts]
+        if not self.lane_marks:
+            self.note_texts([each.full_lane if each.index else each.compact_lane for each in texts], errors)
+        return errors
+
+    def _body(self) -> bytes:
         head_bytes, _, body_bytes, checksum = _HEADER.unpack(self.header)
-        return _decode_body(self._read(head_bytes, body_bytes, checksum))
+        return self._read(head_bytes, body_bytes, checksum)
 
     def _read(self, start: int, length: int, checksum: int) -> bytes:
         data = self.volume.read(self.offset + _HEADER.size + start, length)

@@ -1,64 +1,42 @@
 """Pages through the commands in log order, whether they are in memory or in the archive."""
 
+from array import array
 from bisect import bisect_left, bisect_right
-from collections.abc import Collection, Iterator
-from dataclasses import dataclass
-from heapq import heappop, heappush, merge
+from collections.abc import Iterator, Sequence
+from heapq import heapify, heappop, heappush, merge
+from itertools import batched
 from math import inf
+from operator import attrgetter, itemgetter
 
-from .archive import Archive
+from .archive import Archive, Matches
 from .blocks import Run
 from .command_state import CommandState
+from .filters import Filter, is_scheduled, passing
 from .record import CommandRecord
 from .state import OutboxState
 
-_Item = tuple[int, str, CommandRecord | Run, int, int]
-"""One command of a scan: (log index, id, record or archived run, block number, position in the block).
+__all__ = ["Filter", "latest_finished", "records_at", "scan"]
 
-The index is negated when the scan goes from newest to oldest.
-"""
+RESIDENT_AT_ONCE = 1024
 
-
-@dataclass(frozen=True, kw_only=True)
-class Filter:
-    states: Collection[str] = ()
-    resource: str | None = None
-    effect: str | None = None
-    lane: str | None = None
-    search: str = ""
-    """Only commands whose operation id contains this text match."""
-
-    def admits(self, operation_id: str, fields: CommandRecord | Run) -> bool:
-        """Whether a command matches the filter, ignoring the lane. An archived command's lane needs another read."""
-        return (
-            (not self.states or fields.state in self.states)
-            and (not self.effect or fields.effect == self.effect)
-            and (not self.resource or fields.resource == self.resource)
-            and self.search in operation_id
-        )
+_Step = tuple[int, CommandRecord | None, int]
+_UNREAD = -1
+_NO_MATCHES = Matches((), ())
 
 
-def scan(
-    state: OutboxState, wanted: Filter, after: int, *, newest_first: bool = False
-) -> Iterator[tuple[int, CommandRecord | None, int]]:
-    """Yield (log index, record, cost of the lookup) for each command after the index ``after`` (0 for all).
+def scan(state: OutboxState, wanted: Filter, after: int, *, newest_first: bool = False) -> Iterator[_Step]:
+    """Yield (log index, record, estimated microseconds spent) for each match after the index ``after`` (0 for all).
 
-    The record is None if the command does not match ``wanted``.
+    Between the matches come steps without a record, so that no step takes long. A caller can stop after any step, and
+    begin a new scan after that step's index.
     """
+    # The *key* of a command is its index, which is negated if the scan goes from newest to oldest.
     sign = -1 if newest_first else 1
-    cursor = sign * after or -inf
-    resident: Iterator[_Item] = (
-        (sign * each.index, each.operation_id, each, 0, 0) for each in state.by_index.beyond(cursor, sign)
-    )
-    archived = _archived(state.archive, wanted.states, cursor, sign)
-    archive, counted = state.archive, state.archive.read_cost
-    for key, operation_id, fields, number, position in merge(resident, archived):
-        command = None
-        if wanted.admits(operation_id, fields):
-            found = fields if isinstance(fields, CommandRecord) else archive.record(number, position)
-            command = found if wanted.lane in (None, found.lane) else None
-        yield sign * key, command, 1 + archive.read_cost - counted
-        counted = archive.read_cost
+    cursor = -inf if newest_first and not after else sign * after
+    archived = () if wanted.scheduled else _archived(state.archive, wanted, cursor, sign)
+    # If two steps have the same key, the resident command must come first, or a caller that stopped would miss it.
+    for key, command, cost in merge(_resident(state, wanted, cursor, sign), archived, key=itemgetter(0)):
+        yield sign * key, command, cost
 
 
 def latest_finished(
@@ -77,7 +55,7 @@ def latest_finished(
     for number in reversed(range(archive.first, archive.next_number)):
         if not left or number < archive.first:
             break
-        if ending in archive.blocks[number].states:
+        if ending in archive.blocks[number].summary["state"]:
             members = list(archive.members(number))
             found = [archive.record(number, at) for *_, run, at in reversed(members) if is_wanted(run)]
             left = 0 if members and members[0][2].finished_ns < since_ns else left - len(found)
@@ -95,23 +73,74 @@ def records_at(state: OutboxState, indexes: list[int]) -> Iterator[CommandRecord
             yield from (archive.record(number, at) for index, *_, at in archive.members(number) if index in wanted)
 
 
-def _archived(archive: Archive, states: Collection[str], cursor: float, sign: int) -> Iterator[_Item]:
-    """Yield the archived commands beyond ``cursor``, sorted by log index.
+def _resident(state: OutboxState, wanted: Filter, cursor: float, sign: int) -> Iterator[_Step]:
+    for chunk in batched(state.by_index.beyond(cursor, sign), RESIDENT_AT_ONCE, strict=False):
+        found: Sequence[CommandRecord] = chunk
+        for name, test in wanted.tests:
+            found = passing(found, map(attrgetter(name), found), test)
+        if wanted.scheduled is not None:
+            found = [each for each in found if is_scheduled(each, wanted.now_ns) is wanted.scheduled]
+        cost = 1 + len(chunk) // 4
+        for each in found:
+            yield sign * each.index, each, cost
+            cost = 1
+        if not found:
+            yield sign * chunk[-1].index, None, cost
 
-    Commands are archived in the order in which they finished, so the blocks' index ranges overlap. The blocks are
-    merged with a heap, and a block is read only when the scan reaches its first index.
+
+def _archived(archive: Archive, wanted: Filter, cursor: float, sign: int) -> Iterator[_Step]:
+    """Commands are archived in the order in which they finished, so the blocks' index ranges overlap.
+
+    The blocks are merged with a heap, and a block is read only when the scan reaches its first index.
     """
-    starts = []
+    known = archive.matches_of(wanted)
+    heap: list[tuple[int, int, int]] = []  # An item is (key, position in the block or _UNREAD, block number).
     for number, block in archive.blocks.items():
-        at = bisect_right(block.indexes, cursor) if sign > 0 else bisect_left(block.indexes, -cursor) - 1
-        if 0 <= at < len(block.indexes):
-            starts.append((sign * block.indexes[at], number))
-    heap: list[_Item] = []
-    for start, number in sorted(starts):
-        while heap and heap[0][0] < start:
-            yield heappop(heap)
-        if not states or any(state in states for state in archive.blocks[number].states):
-            for index, operation_id, run, position in archive.members(number):
-                if sign * index > cursor:
-                    heappush(heap, (sign * index, operation_id, run, number, position))
-    yield from sorted(heap)
+        indexes = known[number].indexes if number in known else block.indexes
+        if indexes and sign * indexes[-1 if sign > 0 else 0] > cursor:
+            at = bisect_right(indexes, cursor) if sign > 0 else bisect_left(indexes, -cursor) - 1
+            heap.append((sign * indexes[at], _UNREAD, number))
+    heapify(heap)
+    counted, reached = archive.read_cost, cursor
+    while heap:
+        key, position, number = heappop(heap)
+        if position != _UNREAD or key - 1 > reached:
+            command = None if position == _UNREAD else archive.record(number, position)
+            reached = key if command else key - 1
+            yield (
+                reached,
+                command if command and wanted.lane in (None, command.lane) else None,
+                5 + archive.read_cost - counted,
+            )
+            counted = archive.read_cost
+        if position == _UNREAD:
+            if (matches := known.get(number) or _search(archive, number, wanted)) is not None:
+                known[number] = matches
+            if matches is not _NO_MATCHES:
+                for index, _, _, at in archive.members(number, matches.positions if matches else None):
+                    if sign * index > cursor:
+                        heappush(heap, (sign * index, at, number))
+
+
+def _search(archive: Archive, number: int, wanted: Filter) -> Matches | None:
+    """The commands of a block that pass the filter, or None if all do. As little as possible is read for that.
+
+    Lanes are compared only by their hashes, so the caller must check them again.
+    """
+    block, undecided = archive.blocks[number], []
+    for name, test in wanted.tests:
+        verdicts = set(map(test, block.summary[name])) if name in block.summary else {False, True}
+        if True not in verdicts:
+            return _NO_MATCHES
+        if False in verdicts and name != "lane":
+            undecided.append((name, test))
+    positions = range(len(block.indexes)) if wanted.lane is None else archive.maybe_in_lane(number, wanted.lane)
+    if not positions or ((part := wanted.prefix or wanted.search) and not archive.may_have_in_id(number, part)):
+        return _NO_MATCHES
+    for name, test in undecided:
+        if not (positions := passing(positions, map(archive.column(number, name).__getitem__, positions), test)):
+            return _NO_MATCHES
+    if len(positions) == len(block.indexes):
+        return None
+    indexes = sorted(map(archive.column(number, "index").__getitem__, positions))
+    return Matches(array("Q", indexes), array("I", positions))

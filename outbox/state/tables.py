@@ -1,6 +1,8 @@
 """Sharded mappings. Resizing a single dict holds the GIL, and blocks the node's loop for 0.1 s per million entries."""
 
+from bisect import bisect_right
 from collections.abc import Iterator, Mapping, MutableMapping
+from itertools import chain
 
 from .archive import Archive
 from .record import CommandRecord
@@ -24,6 +26,10 @@ class RecordsById(MutableMapping[str, CommandRecord]):
 
     def get(self, operation_id: str, default: CommandRecord | None = None) -> CommandRecord | None:  # type: ignore[override]  # narrower than Mapping.get
         return self.parts[hash(operation_id) & (ID_PARTS - 1)].get(operation_id, default)
+
+    def get_all(self, ids: list[str]) -> list[CommandRecord | None]:
+        parts, mask = self.parts, ID_PARTS - 1
+        return [parts[hash(each) & mask].get(each) for each in ids]
 
     def __contains__(self, operation_id: object) -> bool:
         return operation_id in self.parts[hash(operation_id) & (ID_PARTS - 1)]
@@ -92,9 +98,13 @@ class RecordsByIndex(MutableMapping[int, CommandRecord]):
 
     def beyond(self, cursor: float, sign: int) -> Iterator[CommandRecord]:
         """The commands with ``sign * index > cursor``, in ascending order of that product."""
+        return chain.from_iterable(self._parts_beyond(cursor, sign))
+
+    def _parts_beyond(self, cursor: float, sign: int) -> Iterator[list[CommandRecord]]:
         for part in list(self.parts.values())[::sign]:
-            if sign * next(reversed(part) if sign > 0 else iter(part)) > cursor:
-                yield from (each for each in list(part.values())[::sign] if sign * each.index > cursor)
+            if part and sign * next(reversed(part) if sign > 0 else iter(part)) > cursor:
+                commands = list(part.values())[::sign]
+                yield commands[bisect_right(commands, cursor, key=lambda each: sign * each.index) :]
 
     def first(self) -> int:
         """The oldest index, or 0 if there is none."""

@@ -77,7 +77,9 @@ class RowCheck:
         while is_recent:
             page, is_recent = {}, False
             for index, command, _ in islice(scan(self._machine, Filter(), before, newest_first=True), SCANNED_AT_ONCE):
-                assert command is not None
+                if command is None:
+                    before, is_recent = index, True
+                    continue
                 # A queued command has the older time of the entry that caused it, so its time must not end the scan.
                 was_queued = is_follow_up_id(command.operation_id) or bool(enqueuing_entry(command.receipt))
                 before, is_recent = index, command.submitted_ns >= check.since_ns or was_queued

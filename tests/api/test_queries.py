@@ -98,7 +98,7 @@ def test_bad_parameters_are_the_callers_error(method: str, parameters: dict[str,
 
 
 def test_commands_are_listed_page_by_page_in_log_order(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(queries, "LIST_SCAN_MAX", 7)
+    monkeypatch.setattr(queries, "LIST_SCAN_MAX", 5)
     with World(ResourceSpec("one"), ResourceSpec("two"), seed=25) as world:
         leader = world.active_leader()
         for number in range(25):

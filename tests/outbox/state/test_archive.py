@@ -72,7 +72,7 @@ def compare_listings(machine, full, chance):
     after, state = chance.choice([0, chance.randint(1, full.last_applied)]), chance.choice(["succeeded", "cancelled"])
     for wanted, matching in (
         (Filter(), full.in_order),
-        (Filter(states={state}, lane=""), [each for each in full.in_order if (each.state, each.lane) == (state, "")]),
+        (Filter(states=(state,), lane=""), [each for each in full.in_order if (each.state, each.lane) == (state, "")]),
     ):
         indexes = [each.index for each in matching]
         assert [found.index for _, found, _ in scan(machine, wanted, after) if found] == [
