@@ -17,6 +17,7 @@ from datetime import UTC, datetime
 from itertools import repeat
 from typing import IO, Any
 
+import msgspec
 from msgspec import UNSET, Struct
 
 from ..api.method import to_wire
@@ -34,13 +35,16 @@ from ..base.errors import (
     TransportError,
 )
 from ..base.replies import Token
-from ..base.values import UNPRINTABLE, dumps
+from ..base.values import UNPRINTABLE, ExactNumber, dumps, plain
 
 API_VERSION = "fencepost/v1"
 PARTLY_COMMITTED = "partly committed"
 """Added as a note to an error that occurred after some requests of a batch were already committed."""
-_PLAIN = frozenset({str, int, bool})
+_PLAIN = frozenset({str, int, bool, type(None)})
 """The types whose values are sent as they are."""
+_encode_json = msgspec.json.Encoder(
+    enc_hook=lambda other: msgspec.Raw(str(other)) if isinstance(other, ExactNumber) else plain(other)
+).encode
 
 
 @dataclass(frozen=True)
@@ -49,11 +53,25 @@ class Column:
 
     title: str
     read: Callable[[Any], Any]
+    key: str = ""
+    """If set, ``read`` gives this field of the row, after ``convert``. A table then needs no call for each cell."""
+    convert: Callable[[Any], Any] | None = None
+
+    def values(self, rows: Sequence[Any]) -> list[Any]:
+        if not (self.key and rows):
+            return list(map(self.read, rows))
+        if isinstance(rows[0], Struct):
+            values = list(map(getattr, rows, repeat(self.key), repeat(None)))
+        else:
+            values = [row.get(self.key) for row in rows]
+        if not _PLAIN.issuperset(map(type, values)):
+            values = _mapped(_plain, values)
+        return _mapped(self.convert, values) if self.convert else values
 
     @classmethod
     def of(cls, title: str, key: str = "") -> Column:
         key = key or title.lower().replace(" ", "_")
-        return cls(title, lambda row: _field(row, key))
+        return cls(title, lambda row: _field(row, key), key)
 
     @classmethod
     def fixed(cls, title: str, value: Any) -> Column:
@@ -99,7 +117,7 @@ class Renderer:
         else:
             resolved = [self._column(column) for column in columns]
             if rows:
-                self._table(resolved, found)
+                self._table(resolved, found, {})
             else:
                 width = max((len(column.title) for column in resolved), default=0)
                 for column in resolved:
@@ -121,35 +139,41 @@ class Renderer:
         resolved = [self._column(column) for column in columns]
         if not self.machine and not self._has_header:
             self._has_header = True
-            header = self._row([column.title.upper() for column in resolved])
+            [header] = self._lines([[column.title.upper()] for column in resolved])
             self._out(header.lower().replace(" ", "_") if self.format == "tsv" else self.style(header, "1"))
         if self.machine:
-            lines = [_json_line(_document(kind, row)) for row in rows]
+            lines = _json_lines([_document(kind, row) for row in rows])
         else:
-            lines = [self._row([column.read(row) for column in resolved]) for row in rows]
+            lines = self._lines([column.values(rows) for column in resolved])
         if lines:
             self._out("\n".join(lines))
 
     @contextmanager
-    def listing(self, kind: str, columns: Columns) -> Iterator[Callable[[Sequence[Document]], None]]:
+    def listing(
+        self, kind: str, columns: Columns = (), *, end: Mapping[str, Any] | None = None
+    ) -> Iterator[Callable[..., None]]:
         """Yields a function that prints further rows of a list, which may be too long to keep in memory.
 
-        With the format ``json`` they form one document, as in :meth:`show`. After an error it stays incomplete.
+        With the format ``json`` they form one document, as in :meth:`show`, whose last fields are read from ``end``
+        after the rows. After an error it stays incomplete. If the function is given its own columns, a table's columns
+        are as wide as the widest cell so far.
         """
         opening, begun = dumps(_document(kind, {"items": []})).removesuffix("]}"), False
+        widths: dict[str, int] = {}
 
-        def add(rows: Sequence[Document]) -> None:
+        def add(rows: Sequence[Document], own_columns: Columns = ()) -> None:
             nonlocal begun
-            if self.format != "json":
-                self.follow(kind.removesuffix("List"), rows, columns)
+            if self.format == "table" and own_columns:
+                self._table([self._column(column) for column in own_columns], rows, widths)
+            elif self.format != "json":
+                self.follow(kind.removesuffix("List"), rows, own_columns or columns)
             elif rows:
-                items = ",".join(f"\n  {_json_line(to_wire(row))}" for row in rows)
-                self._out(("," if begun else opening) + items, end="")
+                self._out(("," if begun else opening) + "\n  " + ",\n  ".join(_json_lines(rows)), end="")
                 begun = True
 
         yield add
         if self.format == "json":
-            self._out("\n]}" if begun else opening + "]}")
+            self._out(("\n" if begun else opening) + _json_line({"items": [], **(end or {})}).partition("[")[2])
 
     def raw(self, lines: Sequence[bytes]) -> None:
         """Print each as a line, whatever the format. The bytes are unchanged, unless stdout is a terminal."""
@@ -159,19 +183,23 @@ class Renderer:
         with self._flushed():
             sys.stdout.buffer.write(b"".join(each + b"\n" for each in lines))
 
-    def _row(self, cells: Sequence[Any]) -> str:
+    def _lines(self, columns: Sequence[list[Any]]) -> list[str]:
         if self.format == "tsv":
-            fields = map(_tsv, cells)
-            return "\t".join(map(_escaped, fields) if sys.stdout.isatty() else fields)
-        return "  ".join(f"{_text(cell):<12}" for cell in cells).rstrip()
+            fields = [_mapped(_tsv, each) for each in columns]
+            fields = [_mapped(_escaped, each) for each in fields] if sys.stdout.isatty() else fields
+            return list(map("\t".join, zip(*fields, strict=True)))
+        padded = [map(str.ljust, _mapped(_text, each), repeat(12)) for each in columns]
+        return list(map(str.rstrip, map("  ".join, zip(*padded, strict=True))))
 
     def _column(self, column: Column | str) -> Column:
         if isinstance(column, Column):
             return column
         title, _, key = column.partition("=")
         if key.endswith("_ns"):
-            return Column(title, lambda row: self.time(_field(row, key)))
-        return Column(title, lambda row: token_text(_field(row, title))) if title == "token" else Column.of(title, key)
+            return Column(title, lambda row: self.time(_field(row, key)), key, self.time)
+        if title == "token":
+            return Column(title, lambda row: token_text(_field(row, title)))
+        return Column.of(title, key)
 
     def line(self, text: str) -> None:
         """Print a line on stdout, unless the format is JSON."""
@@ -183,11 +211,17 @@ class Renderer:
         if self.format == "table" and sys.stdout.isatty():
             self._out("\x1b[H\x1b[2J", end="")
 
-    def _table(self, columns: Sequence[Column], rows: Sequence[Document]) -> None:
-        cells = [[column.title.upper(), *map(_text, map(column.read, rows))] for column in columns]
-        padded = [map(str.ljust, each, repeat(max(map(len, each)))) for each in cells]
-        head, *lines = map(str.rstrip, map("  ".join, zip(*padded, strict=True)))
-        self._out("\n".join([self.style(head, "1"), *lines]))
+    def _table(self, columns: Sequence[Column], rows: Sequence[Document], widths: dict[str, int]) -> None:
+        """``widths`` has the titles and widths of the rows above, and is updated. Other titles get a new header."""
+        cells = {column.title: [column.title.upper(), *_mapped(_text, column.values(rows))] for column in columns}
+        is_continued = widths.keys() == cells.keys()
+        needed = {title: max(widths.get(title, 0), *map(len, each)) for title, each in cells.items()}
+        widths.clear()
+        widths.update(needed)
+        *front, last = cells.items() or [("", [""])]
+        padded = [map(str.ljust, each, repeat(widths[title])) for title, each in front]
+        head, *lines = map(str.rstrip, map("  ".join, zip(*padded, last[1], strict=True)))
+        self._out("\n".join(lines if is_continued else [self.style(head, "1"), *lines]))
 
     def style(self, text: str, code: str, stream: IO[str] | None = None) -> str:
         """``text`` in an ANSI style, if colour is on."""
@@ -320,10 +354,20 @@ def _about_a_command(error: FencepostError) -> bool:
 
 
 def _field(row: Document, key: str) -> Any:
-    value = getattr(row, key, None) if isinstance(row, Struct) else row.get(key)
-    if value is None or type(value) in _PLAIN:
-        return value
-    return None if value is UNSET else to_wire(value)
+    return _plain(getattr(row, key, None) if isinstance(row, Struct) else row.get(key))
+
+
+def _plain(value: Any) -> Any:
+    return value if type(value) in _PLAIN else None if value is UNSET else to_wire(value)
+
+
+def _mapped[T](convert: Callable[[Any], T], values: list[Any]) -> list[T]:
+    """Convert the values of a column. Most columns of a long table have few distinct ones, each converted only once."""
+    kinds = set(map(type, values)) - {type(None)}
+    # Equal values of different types, such as 1 and True, are printed differently.
+    if len(kinds) > 1 or not all(issubclass(kind, str | int) for kind in kinds):
+        return list(map(convert, values))
+    return list(map({each: convert(each) for each in set(values)}.__getitem__, values))
 
 
 def _text(value: Any) -> str:
@@ -349,6 +393,15 @@ def _document(kind: str, body: Document) -> dict[str, Any]:
 
 def _json_line(value: Any) -> str:
     return _json_escaped(dumps(value))
+
+
+def _json_lines(rows: Sequence[Document]) -> list[str]:
+    """:func:`_json_line` for each row, but several times as fast."""
+    try:
+        lines = [msgspec.json.format(_encode_json(row), indent=0).decode() for row in rows]
+    except UnicodeEncodeError:  # A text has a lone surrogate.
+        return [_json_line(to_wire(row)) for row in rows]
+    return [line if line.isascii() and "\x7f" not in line else _json_escaped(line) for line in lines]
 
 
 def _json_escaped(line: str) -> str:

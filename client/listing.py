@@ -1,12 +1,14 @@
 """Iterates over the paginated replies of the admin method ``command.list``."""
 
 from collections import deque
-from collections.abc import AsyncIterator
-from typing import Protocol
+from collections.abc import AsyncIterator, Sequence
+from typing import Protocol, cast
 
-from ..api.commands import LIST_LIMIT_MAX, CommandSummary, ListCommands
+from ..api.commands import LIST_LIMIT_MAX, BriefCommand, CommandSummary, ListCommands
 from ..api.method import Request
 from ..base.times import Duration
+
+type Row = CommandSummary | BriefCommand
 
 
 class _Client(Protocol):
@@ -25,15 +27,22 @@ class Listing(AsyncIterator[CommandSummary]):
         self._left = float("inf") if limit is None else limit
         self._rows: deque[CommandSummary] = deque()
 
-    async def next_page(self) -> list[CommandSummary]:
+    async def next_rows(self) -> Sequence[Row]:
         """The next commands, or none at the end. A page from a node may be empty without being the last."""
-        query, rows = self._query, list[CommandSummary]()
+        query = self._query
+        rows: Sequence[Row] = ()
         while self._left > 0 and not rows:
             query.limit = int(min(self._left, LIST_LIMIT_MAX))
             page = await self._client.ask(query, timeout_s=self._timeout_s)
-            rows, query.after_index = page.commands, page.next_after
+            rows, query.after_index = page.brief or page.commands, page.next_after
+            if query.prefix:  # A leader of version 0.8 ignores the prefix.
+                rows = [row for row in rows if row.id.startswith(query.prefix)]
             self._left = self._left - len(rows) if page.next_after else 0
         return rows
+
+    async def next_page(self) -> list[CommandSummary]:
+        """:meth:`next_rows` for a query that is not ``brief``."""
+        return cast("list[CommandSummary]", list(await self.next_rows()))
 
     async def __anext__(self) -> CommandSummary:
         if not self._rows:

@@ -7,6 +7,8 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
+from fencepost.base.principal import PermissionDenied
+
 from .nodes import TOKEN, Cluster
 from .running import error_of, run, run_json, run_one_poll
 
@@ -54,7 +56,8 @@ def test_list_can_show_the_newest_commands_first(filled: Cluster) -> None:
 
 
 def test_list_filters_by_id_error_and_time(filled: Cluster) -> None:
-    assert ids(filled, "--search", "p-2") == ["op-2"]
+    assert ids(filled, "--search", "p-2") == ids(filled, "--prefix", "op-2") == ["op-2"]
+    assert ids(filled, "--prefix", "p-2") == []
     assert ids(filled, "--error", "not null") == ["op-3"]
     assert ids(filled, "--error", "timeout") == []
     third = datetime.fromtimestamp(0, UTC) + timedelta(microseconds=filled.get("op-2")["submitted_ns"] // 1000)
@@ -76,6 +79,45 @@ def test_list_reports_when_it_is_truncated(filled: Cluster) -> None:
         result = run("command", "list", "--limit", "3", "--endpoints", filled.endpoints, "-o", format)
         assert len(result.stdout.splitlines()) == lines
         assert f"more: --after-index {third}" in result.stderr
+
+
+@pytest.fixture
+def paged(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> Cluster:
+    """Three commands, which are fetched and printed one at a time."""
+    monkeypatch.setattr("fencepost.client.listing.LIST_LIMIT_MAX", 1)
+    monkeypatch.setattr("fencepost.cli.commands.outbox.command.LIST_LIMIT_MAX", 1)
+    cluster.add("succeeded", "paged-long", "paged-2", "paged-3")
+    return cluster
+
+
+def test_a_table_of_several_pages_has_one_header_and_keeps_its_widths(paged: Cluster) -> None:
+    head, *lines = run("command", "list", "--prefix", "paged", "--endpoints", paged.endpoints).stdout.splitlines()
+    assert [line[: head.index("RESOURCE")] for line in lines] == ["paged-long  ", "paged-2     ", "paged-3     "]
+
+
+@pytest.mark.parametrize("format", ["table", "json", "jsonl", "tsv"])
+def test_a_list_that_fails_midway_says_so_and_how_to_go_on(paged: Cluster, format: str) -> None:
+    def fail_next(reply):
+        if reply["commands"]:
+            paged.tap.refused["command.list"] = PermissionDenied("the right is gone")
+        return reply
+
+    paged.tap.rewrite["command.list"] = fail_next
+    result = run("command", "list", "--prefix", "paged", "--endpoints", paged.endpoints, "-o", format)
+    assert (result.exit_code, "paged-long" in result.stdout) == (PermissionDenied.exit_code, True)
+    assert not result.stdout.rstrip().endswith("]}")
+    assert "next_after_index" not in result.stdout
+    paged.begin_test()
+    [remedy] = re.findall(r"the list is incomplete; for the rest, add (--after-index \d+)", result.stderr)
+    assert ids(paged, "--prefix", "paged", *remedy.split()) == ["paged-2", "paged-3"]
+
+
+def test_a_leader_that_ignores_the_prefix_and_brief_selects_no_other_command(cluster: Cluster) -> None:
+    cluster.add("committed", "FEB-1", "REFUND-FEB-1")
+    everything = {"commands": [cluster.get("FEB-1"), cluster.get("REFUND-FEB-1")], "next_after": 0}
+    cluster.tap.served["command.list"] = lambda _: everything
+    code, body = run_json("command", "cancel", "--prefix", "FEB-", "--yes", "--endpoints", cluster.endpoints)
+    assert (code, [(each["id"], each["did"]) for each in body["items"]]) == (0, [("FEB-1", "cancelled")])
 
 
 def test_times_in_tsv_are_machine_readable(filled: Cluster) -> None:

@@ -7,7 +7,15 @@ from typing import Any
 
 import click
 
-from ....api.commands import CommandDetail, CommandSummary, FollowUpLink, GetCommand, ListCommands, Transition
+from ....api.commands import (
+    LIST_LIMIT_MAX,
+    CommandDetail,
+    CommandSummary,
+    FollowUpLink,
+    GetCommand,
+    ListCommands,
+    Transition,
+)
 from ....api.method import to_wire
 from ....api.sources import FindRows
 from ....base.errors import CheckFailed, CommandFailed, FencepostError, NotFound
@@ -77,7 +85,7 @@ def _follow_up_text(link: FollowUpLink) -> str:
 def filter_options(states: Collection[str], *, limit: int | None = None) -> Callable[[Any], Any]:
     """Add the options that filter commands.
 
-    The decorated function receives ``state``, and the other options as arguments for :func:`find_commands`.
+    The decorated function receives ``state``, ``limit``, and the other options as arguments for :func:`query_of`.
     """
     options = (
         click.option("--state", type=click.Choice([str(state) for state in states]), help="Only this state."),
@@ -85,6 +93,7 @@ def filter_options(states: Collection[str], *, limit: int | None = None) -> Call
         click.option("--effect", help="Only this effect.", shell_complete=effect_names),
         click.option("--lane", help="Only this lane."),
         click.option("--scheduled/--due", default=None, help="Only those not due yet. --due selects the others."),
+        click.option("--prefix", metavar="TEXT", help="Only ids that begin with this."),
         click.option("--search", metavar="TEXT", help="Only ids that contain this."),
         click.option("--error", metavar="TEXT", help="Only errors that contain this, in any letter case."),
         click.option(
@@ -100,15 +109,9 @@ def filter_options(states: Collection[str], *, limit: int | None = None) -> Call
     return lambda command: functools.reduce(lambda inner, option: option(inner), reversed(options), command)
 
 
-async def find_commands(
-    client: Client, states: Collection[str], *, limit: int | None, **fields: Any
-) -> tuple[list[CommandSummary], int | None]:
-    """The matching commands, and the index to continue after if ``limit`` ended the search."""
-    wanted = tuple(map(CommandState, states))
+def query_of(states: Collection[str], **fields: Any) -> ListCommands:
     given = {key: value for key, value in fields.items() if value is not None}
-    query = ListCommands(states=wanted, **given)
-    found = [row async for row in Listing(client, query, limit)]
-    return found, query.after_index or None  # Listing has moved query.after_index to where the next page starts.
+    return ListCommands(states=tuple(map(CommandState, states)), **given)
 
 
 @subcommand(
@@ -118,16 +121,39 @@ async def find_commands(
 )
 @click.option("--newest", "order", flag_value="newest", default=None, help="Newest first.")
 @filter_options(list(CommandState), limit=100)
-def list_commands(session: Session, state: str | None, **filters: Any) -> None:
-    found, following = session.run(lambda client: find_commands(client, [state] if state else [], **filters))
-    render = session.render
-    more = following is not None
-    footer = [f"more: --after-index {following}"] if more else []
-    body = {"items": found, "next_after_index": following}
-    render.show("CommandList", body, list_columns(render, found), rows="items", footer=footer)
-    if more and render.format in ("tsv", "jsonl"):
-        # TSV and JSON lines have no footer, so print the hint as a notice.
-        render.notice(footer[0])
+async def list_commands(session: Session, state: str | None, limit: int, **filters: Any) -> None:
+    render, query = session.render, query_of([state] if state else [], **filters)
+    end: dict[str, Any] = {}
+    printed = 0
+    async with session.client(timeout_s=10) as client:
+        listing = Listing(client, query, limit)
+        try:
+            with render.listing("CommandList", end=end) as add:
+                while not render.closed and (rows := await _next_rows(listing, render)):
+                    add(rows, list_columns(render, rows))
+                    printed = rows[-1].index
+                if not printed:
+                    add([], list_columns(render, []))
+                end["next_after_index"] = query.after_index or None  # The listing has moved it to the next page.
+        except FencepostError:
+            if printed:
+                render.warning(f"the list is incomplete; for the rest, add --after-index {printed}")
+            raise
+    if query.after_index and render.format != "json" and not render.closed:
+        # TSV and JSON lines have no footer, so they get the hint as a notice.
+        (render.line if render.format == "table" else render.notice)(f"more: --after-index {query.after_index}")
+
+
+async def _next_rows(listing: Listing, render: Renderer) -> list[CommandSummary]:
+    """A table gets many rows at a time even if the pages are short, so that its columns line up."""
+    if render.format != "table":
+        return await listing.next_page()
+    rows: list[CommandSummary] = []
+    while len(rows) < LIST_LIMIT_MAX and (page := await listing.next_page()):
+        for row in page:
+            row.result = None  # The table has no such column, and a thousand results could be huge.
+        rows += page
+    return rows
 
 
 @subcommand(

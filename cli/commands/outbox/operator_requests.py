@@ -10,7 +10,6 @@ import click
 from ....api.commands import (
     CommandDetail,
     CommandRequest,
-    CommandSummary,
     DismissContradiction,
     GetCommand,
     RedriveCommand,
@@ -21,10 +20,11 @@ from ....api.status import GetStatus
 from ....base import values
 from ....base.errors import CommandInvalid, OutcomeUnknown, WrongState
 from ....client.api import Client
+from ....client.listing import Listing, Row
 from ...app import Session, UsageProblem, confirm, dry_run_option, in_background, subcommand, yes_option
 from ...output import PARTLY_COMMITTED, Renderer
 from .bulk_options import FILE_OPTIONS, file_options, is_given
-from .command import filter_options, find_commands, list_columns
+from .command import filter_options, list_columns, query_of
 from .request_batch import RequestBatch
 
 _STATES = {
@@ -208,9 +208,11 @@ def _run(
     states = [state] if state else states or _STATES[verb]
     if operation_id is None:
         status = session.ask(GetStatus())
-        rows, following = session.run(lambda client: find_commands(client, states, **filters))
-        if following is not None:
-            session.render.notice(f"more may match: --after-index {following}")
+        limit = filters.pop("limit")
+        query = query_of(states, brief=not dry_run, **filters)
+        rows = session.run(lambda client: _all_rows(Listing(client, query, limit)))
+        if query.after_index:  # The listing has moved it to the next page.
+            session.render.notice(f"more may match: --after-index {query.after_index}")
         if among is not None:
             rows = [row for row in rows if row.id in among]
         if verb == "discard" and state == "failed":
@@ -243,13 +245,20 @@ def _run(
     _send_many(session, verb, RequestBatch(request, rows, status))
 
 
+async def _all_rows(listing: Listing) -> list[Any]:
+    rows: list[Row] = []
+    while page := await listing.next_rows():
+        rows += page
+    return rows
+
+
 def _has_open_result(command: CommandDetail) -> bool:
     """Whether an operator has entered the command's result, and its follow-up is failing."""
     states = {each.state for each in command.follow_ups if each.ending == "succeeded"}
     return command.history[-1].note.startswith("resolved as") and bool(states & {"retry-wait", "dead", "failed"})
 
 
-def _describe(rows: Sequence[CommandSummary]) -> str:
+def _describe(rows: Sequence[Row]) -> str:
     counts = Counter(f"{row.state} on {row.resource}" for row in rows)
     return f"{len(rows):,} command{'' if len(rows) == 1 else 's'}" + (f" ({_tally(counts)})" if rows else "")
 

@@ -7,12 +7,12 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from ....api.commands import CommandSummary
 from ....api.many import IDS_MAX, RANGES_MAX, BeginCancelling, CancelMany, ManyRequest, RedriveMany, bounds_of
 from ....api.method import to_wire
 from ....api.status import Status
 from ....base.errors import FencepostError, NotFound, Outcome, WrongState, all_errors
 from ....client.api import Client
+from ....client.listing import Row
 
 CANCELS_AT_ONCE = 2
 """How many cancel requests run in parallel. After ``command.begin_cancel``, their order no longer matters."""
@@ -27,7 +27,7 @@ class RequestBatch:
     ``answers`` is updated before and after each request, so it is accurate even after an interrupt.
     """
 
-    def __init__(self, request: ManyRequest, rows: Sequence[CommandSummary], status: Status) -> None:
+    def __init__(self, request: ManyRequest, rows: Sequence[Row], status: Status) -> None:
         self.answers: dict[str, dict[str, Any]] = {
             row.id: {"id": row.id, "state": row.state, "attempt": row.attempt, **_SKIPPED} for row in rows
         }
@@ -55,7 +55,7 @@ class RequestBatch:
         else:
             await self._send_all(client, deque(rows))
 
-    async def _send_all(self, client: Client, left: deque[CommandSummary]) -> None:
+    async def _send_all(self, client: Client, left: deque[Row]) -> None:
         size = IDS_MAX
         while left and not self._stopped:
             page = [left.popleft() for _ in range(min(size, len(left)))]
@@ -86,7 +86,7 @@ class RequestBatch:
             self._update(part, _REQUESTED)
             self.cluster_goes_on = True
 
-    async def _send(self, client: Client, page: list[CommandSummary]) -> list[CommandSummary]:
+    async def _send(self, client: Client, page: list[Row]) -> list[Row]:
         """Returns the rows for which nothing was done, and which are to be sent again."""
         rows, before = {row.id: row for row in page}, list[dict[str, Any]]()
         if not self.cluster_goes_on:
@@ -110,7 +110,7 @@ class RequestBatch:
         self.answered += len(page) - len(rows)
         return list(rows.values())
 
-    def _failed(self, row: CommandSummary, error: FencepostError, *, stops: bool) -> None:
+    def _failed(self, row: Row, error: FencepostError, *, stops: bool) -> None:
         answer = self.answers[row.id]
         answer["error"] = error.message
         if error.outcome is not Outcome.UNKNOWN and not (stops and answer["did"] == "requested"):
@@ -121,11 +121,11 @@ class RequestBatch:
             self.errors.insert(0 if stops else len(self.errors), error)
         self._stopped |= stops
 
-    def _update(self, rows: Sequence[CommandSummary], fields: dict[str, Any]) -> None:
+    def _update(self, rows: Sequence[Row], fields: dict[str, Any]) -> None:
         for row in rows:
             self.answers[row.id].update(fields)
 
 
-def _last_first(rows: Sequence[CommandSummary]) -> list[CommandSummary]:
+def _last_first(rows: Sequence[Row]) -> list[Row]:
     """Sort each lane from its end, so that cancelling a command never lets a later selected command start."""
     return sorted(rows, key=lambda row: row.place or row.index, reverse=True)
