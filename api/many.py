@@ -5,6 +5,7 @@ from typing import Annotated, Any
 
 from msgspec import Meta, Struct, field
 
+from ..base.errors import FencepostError
 from ..base.replies import Int64
 from .commands import (
     CancelCommand,
@@ -34,6 +35,10 @@ class Undecided(Struct):
     message: str
     outcome: str
     next: str
+
+    @classmethod
+    def of(cls, operation_id: str, error: FencepostError) -> Undecided:
+        return cls(operation_id, error.code, error.message, error.outcome, error.next_step)
 
 
 class Decisions(Struct):

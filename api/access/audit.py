@@ -2,10 +2,11 @@
 
 import asyncio
 from collections import Counter, defaultdict
+from itertools import batched
 from typing import Any
 
 from ...base.logs import get_logger
-from ...base.principal import Principal, without_tokens
+from ...base.principal import TOKEN_PREFIX, Principal, without_tokens
 from ..many import IDS_MAX
 
 _LOG = get_logger("fencepost.audit")
@@ -32,18 +33,18 @@ class Audit:
         self._counted: Counter[tuple[Caller, str, str]] = Counter()
 
     def called(self, caller: Caller, method: str, parameters: dict[str, Any], outcome: str, reply: Any = None) -> None:
-        """A request about many commands is logged as one about each, with the outcome that ``reply`` gives for it."""
+        """A request about many commands gets lines for each outcome in ``reply``, which together name all its ids."""
         shown = {name: _text(parameters[name]) for name in _PARAMETERS if parameters.get(name)}
         ids = parameters.get("ids") if method.endswith("_many") else None
         if not ids or not isinstance(ids, list):
             _line(caller, method, outcome, parameters=shown)
             return
-        outcomes = [(each, outcome) for each in ids[:IDS_MAX]]
-        if reply:
-            outcomes = [(each["id"], outcome) for each in reply["decisions"]]
-            outcomes += [(each["id"], each["code"]) for each in reply["errors"]]
-        for operation_id, ending in outcomes:
-            _line(caller, method, ending, parameters={"id": _text(operation_id), **shown})
+        by_outcome = {outcome: [each["id"] for each in reply["decisions"]] if reply else ids[:IDS_MAX]}
+        for each in reply["errors"] if reply else ():
+            by_outcome.setdefault(each["code"], []).append(each["id"])
+        for ending, named in by_outcome.items():
+            for part in batched(map(_text, named), IDS_PER_LINE, strict=False):
+                _line(caller, method, ending, parameters=shown, ids=list(part))
 
     def submissions(self, caller: Caller) -> defaultdict[str, list[str]]:
         """The operation ids, by resource, that the next audit lines will list for ``caller``. Append new ids here."""
@@ -74,7 +75,8 @@ class Audit:
 
 
 def _text(value: object) -> str:
-    return without_tokens(str(value)[:_VALUE_CHARACTERS])
+    text = str(value)[:_VALUE_CHARACTERS]
+    return without_tokens(text) if TOKEN_PREFIX in text else text
 
 
 def _line(caller: Caller, method: str, outcome: str, **fields: Any) -> None:

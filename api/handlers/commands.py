@@ -179,10 +179,10 @@ class CommandCalls:
     def cancel(self, request: CancelCommand, call: CommandCall) -> None:
         tenure, command, note = self._find(request)
         if command.state is CommandState.CANCELLED:
-            call.answer(_body(command, "cancelled"))
+            call.answer(decision_of(command, "cancelled"))
             return
         if command.state is CommandState.IN_DOUBT and command.cancel_ns:
-            call.answer(_body(command, "requested"))
+            call.answer(decision_of(command, "requested"))
             return
         if command.state in AT_REST and not would_keep_cancel(self.machine, command):
             raise _too_late(self.machine, command)
@@ -218,11 +218,11 @@ class CommandCalls:
         if state is CommandState.RETRY_WAIT and command.next_try_ns > self.loop.cluster_time_ns():
             self._propose(call, command, Retry(command.operation_id, command.attempt, note), "retried")
         elif state in (CommandState.COMMITTED, CommandState.RETRY_WAIT):
-            call.answer(_body(command, "retried" if tenure.retry_now(command) else "unchanged"))
+            call.answer(decision_of(command, "retried" if tenure.retry_now(command) else "unchanged"))
         elif state in (CommandState.DISPATCHED, CommandState.SUCCEEDED):
             # The command is already running or has succeeded. This is not an error: when an operator retries several
             # commands, retrying the first may already have unblocked the others.
-            call.answer(_body(command, "unchanged"))
+            call.answer(decision_of(command, "unchanged"))
         else:
             is_barred = overtaken_by(self.machine, command) or was_invalid(command.receipt)
             revivable = may_be_revived(command, self.machine.level) and not is_barred
@@ -316,7 +316,7 @@ class CommandCalls:
         def decide(current: CommandRecord) -> Decision:
             if not is_confirmed(self.machine, current, self._start(tenure)):
                 raise _wrong(current, "it was not resolved")
-            return _body(current, "resolved")
+            return decision_of(current, "resolved")
 
         if awaits_confirmation(self.machine, command, self._start(tenure)):
             self.require_level("resolving a command that has ended", CONFIRMATION_LEVEL)
@@ -327,7 +327,7 @@ class CommandCalls:
         elif tenure.token.incarnation == FIRST_INCARNATION:
             raise _wrong(command, "it counts as not applied already")
         else:
-            call.answer(_body(command, "unchanged"))  # A selection cannot tell such commands from the others.
+            call.answer(decision_of(command, "unchanged"))  # A selection cannot tell such commands from the others.
 
     @serves(ClaimResource)
     def claim(self, request: ClaimResource, reply: Reply[Claimed]) -> None:
@@ -385,31 +385,31 @@ def _decided(before: CommandRecord, word: str, changed: CommandRecord | None, en
         if not command.cancel_ns:
             # The entry carried the token of an earlier term, so it was a no-op.
             raise NotLeader("leadership was lost meanwhile: nothing was done", next_step="retry")
-        return _body(command, "requested")
+        return decision_of(command, "requested")
     if word == "retried" and not changed:
-        return _body(command, "unchanged")
+        return decision_of(command, "unchanged")
     if word != "cancelled" and not changed:
         raise _wrong(command, f"it was not {word}")
-    return _body(command, word, entry_index)
+    return decision_of(command, word, entry_index)
 
 
-def _body(command: CommandRecord, did: str, entry_index: int | None = None) -> Decision:
+def decision_of(command: CommandRecord, did: str, entry_index: int | None = None) -> Decision:
     state, attempt, error = command.state, command.attempt, command.error or None
     return Decision(command.operation_id, did, did != "requested", state, attempt, error, entry_index)
 
 
 def _cancel_kept(machine: OutboxMachine, command: CommandRecord) -> Decision:
     if command.state is CommandState.CANCELLED:  # It was redriven or settled just before the request was applied.
-        return _body(command, "cancelled")
+        return decision_of(command, "cancelled")
     if command.state not in AT_REST and command.cancel_ns:
-        return _body(command, "requested")
+        return decision_of(command, "requested")
     raise _too_late(machine, command)
 
 
 def _dismissed(command: CommandRecord) -> Decision:
     if not command.error.endswith(DISMISSED):
         raise _wrong(command, "it was not discarded")
-    return _body(command, "discarded")
+    return decision_of(command, "discarded")
 
 
 def _too_late(machine: OutboxMachine, command: CommandRecord) -> WrongState:
@@ -425,7 +425,7 @@ def _corrected(result: bytes, follow_up_id: str, command: CommandRecord) -> Deci
         step = suggested("command resolve", follow_up_id, "--as failed --note TEXT")
         why = "its result was not corrected, because its follow-up is running or may have been applied"
         raise _wrong(command, why, f"repeat the request; if the follow-up's outcome stays unknown, first run:  {step}")
-    return _body(command, "resolved")
+    return decision_of(command, "resolved")
 
 
 def _not_in_log(operation_id: str, found: WaitingRows) -> NotFound:

@@ -217,7 +217,7 @@ class JointCall(ProposalSink):
             if part.decision:
                 body.decisions.append(part.decision)
             elif (error := part.error) and not isinstance(error, NotLeader):
-                body.errors.append(Undecided(part.id, error.code, error.message, error.outcome, error.next_step))
+                body.errors.append(Undecided.of(part.id, error))
         self._parts = []  # Break the reference cycle, so that the parts are freed at once.
         if body.decisions or body.errors:
             self._reply(body, None)

@@ -2,14 +2,18 @@
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from operator import lt
 from typing import Any
 
-from ...base.errors import Busy, CommandInvalid, TooLarge, WrongState
+from ...base.errors import Busy, CommandInvalid, OutcomeUnknown, TooLarge, WrongState
 from ...base.replies import Reply
 from ...outbox.dispatch.proposing import propose
-from ...outbox.state.codec import BeginCancel, check_note, encode
-from ...raft.node.calls import PendingCall, unknown
+from ...outbox.state.codec import BeginCancel, Cancel, Many, check_note, encode
+from ...outbox.state.command_state import CommandState
+from ...outbox.state.untouched import untouched
+from ...raft.node.calls import PendingCall, contained, unknown
+from ..commands import CancelCommand, Decision
 from ..many import (
     SELECTIONS_MAX,
     BeginCancelling,
@@ -20,11 +24,12 @@ from ..many import (
     RedriveMany,
     ResolveMany,
     RetryMany,
+    Undecided,
 )
 from ..method import Empty, serves
-from .command_call import CommandCall
-from .commands import CommandCalls
-from .joint_call import JointCall
+from .command_call import CommandCall, SingleCall, unknown_whether
+from .commands import CommandCalls, decision_of
+from .joint_call import BYTES_PER_ENTRY, JointCall
 
 ACTIVATION_POLL_S = 0.02
 
@@ -37,7 +42,33 @@ class ManyCalls:
 
     @serves(CancelMany)
     def cancel(self, request: CancelMany, reply: Reply[Decisions]) -> None:
-        self._run(request, reply, self.single.cancel, "cancelled")
+        """Commands that nothing has touched since their submission need no checks, and all fit into one entry."""
+        tenure, loop = self.single.leading(), self.single.loop
+        check_note(request.note)
+        check_each = partial(self._run, request, reply, self.single.cancel, "cancelled")
+        commands = untouched(self.single.machine, request.ids, tenure.token.term)
+        entry = Many.of(Cancel("", tenure.token, False, request.note), request.ids)
+        size = len(encode(entry)) + sum([len(each.payload) for each in commands])
+        if len(commands) < 2 or size > min(BYTES_PER_ENTRY, loop.raft.options.entry_bytes_max):
+            check_each()
+            return
+
+        def applied(_: Decision | None, error: BaseException | None) -> None:
+            if isinstance(error, OutcomeUnknown):
+                errors = [Undecided.of(each, unknown_whether(each, "cancelled")) for each in request.ids]
+                reply(Decisions([], errors), None)
+            elif error:
+                reply(None, error)
+            elif all(each.state is CommandState.CANCELLED for each in commands):
+                reply(Decisions([decision_of(each, "cancelled") for each in commands], []), None)
+            else:  # An earlier entry has started one of them. Cancelling again changes nothing, and gives the answers.
+                check_each()
+
+        for command in commands:
+            tenure.prepare_to_cancel(command)
+        first = CancelCommand(request.ids[0], timeout_s=request.timeout_s)
+        call = SingleCall(loop, first, contained(reply, applied), "cancelled")
+        call.propose(commands[0], entry, lambda *_: decision_of(commands[0], "cancelled"))
 
     @serves(RetryMany)
     def retry(self, request: RetryMany, reply: Reply[Decisions]) -> None:

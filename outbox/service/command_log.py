@@ -3,8 +3,9 @@
 The node that leads when the outcome is applied writes it, so around a failover a line may be missing or repeated.
 """
 
-from collections import deque
+from collections import defaultdict, deque
 from enum import StrEnum
+from itertools import batched
 from typing import Any
 
 from ...base.logs import get_logger
@@ -28,10 +29,13 @@ LINES_A_SECOND = 100
 """The rate limit for successes with ``Lines.SOME``. A line costs the loop about 35 microseconds."""
 LINES_AT_ONCE = 1000
 """How many lines may be written in a burst before ``LINES_A_SECOND`` applies."""
+IDS_A_LINE = 128
+"""Commands that were cancelled before any attempt count towards that limit too, and beyond it so many share a line."""
 REPORT_INTERVAL_NS = 10_000_000_000
 """How often the number of dropped lines is logged."""
 
 _LOG = get_logger("fencepost.commands")
+_CANCELLED = CommandState.CANCELLED
 
 
 class Lines(StrEnum):
@@ -66,17 +70,24 @@ class CommandLog(LoopObserver):
         self._allowed = min(self._allowed + (now - self._allowed_at) / 1e9 * LINES_A_SECOND, LINES_AT_ONCE)
         self._allowed_at = now
         limited, unwanted, succeeded = lines is Lines.SOME, lines is Lines.UNSUCCESSFUL, CommandState.SUCCEEDED
+        cancelled: defaultdict[str, list[str]] = defaultdict(list)
         for command in changes.settled:
+            is_unattempted = limited and command.state is _CANCELLED and not command.attempt
             success = command.state is succeeded or _is_cancelled_timer(command.state, command.resource, command.effect)
             if (success and unwanted) or command.rows[-1].index <= self._replayed_to:
                 continue
-            if (success and limited and self._allowed < 1) or len(self._waiting) >= WAITING_MAX:
+            if is_unattempted and self._allowed < 1 and not success:
+                cancelled[command.resource].append(command.operation_id)
+            elif (success and limited and self._allowed < 1) or len(self._waiting) >= WAITING_MAX:
                 self._left_out += 1
                 if self._left_out == 1:
                     self._report_skipped(now)
             else:
-                self._allowed -= success and limited
+                self._allowed -= (success and limited) or is_unattempted
                 self._keep(command)
+        for resource, ids in cancelled.items():
+            for part in batched(ids, IDS_A_LINE, strict=False):
+                _LOG.warning("commands_cancelled", resource=resource, ids=list(part))
         self._report_skipped(now)
 
     def _keep(self, command: CommandRecord) -> None:

@@ -24,7 +24,7 @@ from .runs import REDRIVEN
 from .state import OutboxState
 from .transitions import TRANSITIONS, Ruling, Trigger
 from .uncertainty import may_have_been_applied
-from .untouched import UntouchedCancels
+from .untouched import cancel_untouched
 
 BY_ENTRY = "cancelled by entry "
 """How the note of a cancellation begins that the application's machine has enqueued."""
@@ -208,14 +208,10 @@ _SINGLE_RULES: dict[int, Callable[[OutboxState, Entry, Any], list[CommandRecord]
 
 
 def apply_many(state: OutboxState, entry: Entry, many: Many) -> list[CommandRecord]:
-    request, rule, changed = many.request, _SINGLE_RULES[many.entry_type], list[CommandRecord]()
-    shortcut = UntouchedCancels(state, entry, request) if isinstance(request, Cancel) else None
-    for operation_id in many.ids:
-        if shortcut and (command := shortcut.cancel(operation_id)):
-            changed.append(command)
-        else:
-            changed += rule(state, entry, request._replace(operation_id=operation_id))
-    return changed
+    request, rule = many.request, _SINGLE_RULES[many.entry_type]
+    if isinstance(request, Cancel) and (changed := cancel_untouched(state, entry, request, many.ids)):
+        return changed
+    return [command for each in many.ids for command in rule(state, entry, request._replace(operation_id=each))]
 
 
 def apply_expiry(state: OutboxState, entry: Entry, expiry: Expiry) -> list[CommandRecord]:

@@ -36,12 +36,21 @@ def seal(state: OutboxState, finished: int) -> None:
     """Archive finished commands once there are enough for a block. ``finished`` commands have just finished."""
     state.unsealed += sum(_weights(islice(reversed(state.ended), finished)))
     block_weight = min(4 + state.archive.next_number, BLOCK_COMMANDS) * RECORD_WEIGHT
-    if state.unsealed < block_weight:
-        return
+    if state.unsealed >= block_weight:
+        _archive(state, finished, block_weight)
+    if state.unhashed:
+        state.hash_sum = sum_of(state.hash_sum + sum(map(command_hash_sum, state.unhashed)))
+        state.unhashed.clear()
+
+
+def _archive(state: OutboxState, finished: int, block_weight: int) -> None:
     commands, weights = _take(state, CATCH_UP * state.unsealed, CATCH_UP_COMMANDS + 2 * finished)
     state.unsealed = 0
     state.remove_records(commands)
-    hash_sum = state.hash_sum - sum([command_hash_sum(each) for each in commands if each.stored_digest])
+    hashed = [each for each in commands if each.stored_digest and each not in state.unhashed]
+    hash_sum = state.hash_sum - sum(map(command_hash_sum, hashed))
+    if state.unhashed:
+        state.unhashed.difference_update(commands)
     start, sums = 0, list(accumulate(weights, initial=0))
     # A remainder of less than half a block is added to the previous block.
     last_cut = bisect_left(sums, sums[-1] - block_weight // 2 + 1)

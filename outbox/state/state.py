@@ -112,6 +112,9 @@ class OutboxState:
         """Every command, by operation id."""
         self.unsealed = 0
         """The estimated bytes of the commands that have finished since commands were last moved to the archive."""
+        self.unhashed: set[CommandRecord] = set()
+        """Commands that the current entry has ended, and whose hashes are not in ``hash_sum`` yet. Most are archived at
+        once, and then never need them. It is empty between entries."""
         self.inputs = 0
         """A running checksum of the applied entries. It covers compact commands, which have no hashes in the digest."""
         self.pending: dict[str, dict[int, CommandRecord]] = {}

@@ -10,45 +10,43 @@ from .codec import Cancel
 from .command_state import CommandState
 from .record import CommandRecord, HistoryRow
 from .state import OutboxState
-from .state_digest import NO_TOKEN, row_hash, row_prefix_crc, schedule_hash, submission_hash, sum_of
 
 _COMMITTED, _CANCELLED = CommandState.COMMITTED, CommandState.CANCELLED
 
 
-class UntouchedCancels:
-    """Cancels the untouched commands of one log entry."""
+def untouched(state: OutboxState, ids: list[str], term: int) -> list[CommandRecord]:
+    """The commands with these distinct ids, if they are of one resource and all untouched in ``term``; otherwise none.
 
-    def __init__(self, state: OutboxState, entry: Entry, cancel: Cancel) -> None:
-        self._state = state
-        self._entry = entry
-        self._token = cancel.token
-        self._row = HistoryRow(entry.index, entry.time_ns, _CANCELLED, 0, None, cancel.note or "cancelled")
-        self._prefix_crc = row_prefix_crc(entry.index, entry.time_ns, _CANCELLED, NO_TOKEN)
+    A waiting command whose record is still compact (no ``stored_digest``) has had no attempt. If it was submitted in
+    this term, no other leader can have started it either.
+    """
+    found = [
+        each
+        for each in state.by_id.get_all(ids)
+        if each and each.state is _COMMITTED and each.term == term and not each.stored_digest
+    ]
+    return found if len(found) == len(ids) == len(set(ids)) and len({each.resource for each in found}) == 1 else []
 
-    def cancel(self, operation_id: str) -> CommandRecord | None:
-        """Cancel the command and return it. Returns None if the caller must use ``apply_cancel`` instead."""
-        state, entry, row = self._state, self._entry, self._row
-        command = state.by_id.get(operation_id)
-        # A waiting command whose record is still compact (no ``stored_digest``) has had no attempt. If it was submitted
-        # in this term, no other leader can have started it either.
-        if command is None or command.stored_digest or command.state is not _COMMITTED or command.term != entry.term:
-            return None
-        if not is_current(state, entry, resource := command.resource, self._token):
-            return None
-        if state.captures.active:
+
+def cancel_untouched(state: OutboxState, entry: Entry, cancel: Cancel, ids: list[str]) -> list[CommandRecord]:
+    """Cancel the commands and return them. If it returns none, the caller must use ``apply_cancel`` instead."""
+    commands = untouched(state, ids, entry.term)
+    if not commands or not is_current(state, entry, resource := commands[0].resource, cancel.token):
+        return []
+    if state.captures.active:
+        for command in commands:
             state.captures.keep(command)
+    time_ns, note, pending = entry.time_ns, cancel.note or "cancelled", state.pending[resource]
+    row = HistoryRow(entry.index, time_ns, _CANCELLED, 0, None, note)
+    for command in commands:
         submission = new_tuple(HistoryRow, (command.index, command.submitted_ns, _COMMITTED, 0, None, ""))
         command.rows, command.stored_digest = [submission, row], command.digest
-        command.state, command.error = _CANCELLED, row.note
-        command.cancel_ns = command.finished_ns = entry.time_ns
-        counts = state.counts[resource]
-        counts[_COMMITTED] -= 1
-        counts[_CANCELLED] += 1
-        state.backlogs[resource].count(command, -1)
-        del state.pending[resource][command.index]
-        state.ended.append(command)
-        added = (
-            submission_hash(command) + schedule_hash(command) + row_hash(self._prefix_crc, command.index, 0, row.note)
-        )
-        state.hash_sum = sum_of(state.hash_sum + added)
-        return command
+        command.state, command.error = _CANCELLED, note
+        command.cancel_ns = command.finished_ns = time_ns
+        del pending[command.index]
+    state.counts[resource][_COMMITTED] -= len(commands)
+    state.counts[resource][_CANCELLED] += len(commands)
+    state.backlogs[resource].count_unscheduled(commands, -1)
+    state.ended += commands
+    state.unhashed.update(commands)
+    return commands

@@ -285,13 +285,13 @@ def test_resume_and_retry_need_the_operate_permission_and_are_audited(world, met
 
 def audited_commands(world):
     lines = [each for each in world.logged("audit") if each["method"].startswith("command.")]
-    return [(each["method"], each["outcome"], each.get("parameters")) for each in lines]
+    return [(each["method"], each["outcome"], each.get("ids")) for each in lines]
 
 
-def test_the_audit_has_a_request_about_many_commands_as_one_about_each(world):
+def test_the_audit_names_every_id_of_a_request_about_many_commands(world):
     ids = [f"{number:0>256}" for number in range(300)]
     Caller(world, world.active_leader(), "operate").call("command.cancel_many", ids=ids)
-    assert audited_commands(world) == [("command.cancel", "NOT_FOUND", {"id": name}) for name in ids]
+    assert audited_commands(world) == [("command.cancel", "NOT_FOUND", ids[at : at + 128]) for at in (0, 128, 256)]
 
 
 @pytest.mark.parametrize("method", ["command.cancel_many", "command.begin_cancel"])
@@ -310,9 +310,9 @@ def test_the_audit_calls_only_those_commands_ok_that_were_changed(world):
     operator.call("command.redrive_many", ids=["waits", "skipped"])
     operator.call("command.cancel_many", ids=["unknown", "waits"])
     assert audited_commands(world) == [
-        ("command.redrive", "WRONG_STATE", {"id": "waits"}),
-        ("command.cancel", "ok", {"id": "waits"}),
-        ("command.cancel", "NOT_FOUND", {"id": "unknown"}),
+        ("command.redrive", "WRONG_STATE", ["waits"]),
+        ("command.cancel", "ok", ["waits"]),
+        ("command.cancel", "NOT_FOUND", ["unknown"]),
     ]
 
 

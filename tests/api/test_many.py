@@ -7,11 +7,13 @@ import pytest
 from fencepost.api.handlers.cancel_finisher import PATIENCE_S
 from fencepost.api.handlers.joint_call import BYTES_PER_ENTRY, COMMANDS_PER_ENTRY, WAITING_MAX
 from fencepost.api.many import IDS_MAX, RANGES_MAX, SELECTIONS_MAX, bounds_of
+from fencepost.base.token import FencingToken
 from fencepost.outbox.dispatch.choosing.queue import EXAMINED_MAX
 from fencepost.outbox.dispatch.policy import DispatchPolicy, OnDead, RetryPolicy
+from fencepost.outbox.dispatch.proposing import propose
 from fencepost.outbox.requests import SubmitRequest, Wait
 from fencepost.outbox.resource import Guarantee
-from fencepost.outbox.state.codec import Command, encode
+from fencepost.outbox.state.codec import Command, Dispatch, DispatchRow, encode
 from fencepost.outbox.state.command_state import CommandState
 
 from ..outbox.dispatch.operator_requests_helpers import executed, failing, unanswered
@@ -181,6 +183,24 @@ def test_commands_share_entries_of_a_limited_size(count, payload_bytes, entries)
         assert answers(reply) == dict.fromkeys(names, "cancelled") | {"nobody": "NOT_FOUND"}
         assert len({each["entry_index"] for each in reply["decisions"]}) == entries
         assert world.error(leader, "command.cancel_many", ids=["a"] * (IDS_MAX + 1)).code == "COMMAND_INVALID"
+
+
+def test_untouched_commands_are_cancelled_by_one_entry():
+    with World(voters=ONE) as world:
+        names = waiting(world, COMMANDS_PER_ENTRY + 2)
+        reply = world.reply(leader := world.leader(), "command.cancel_many", ids=names, note="wrong file")
+        assert answers(reply) == dict.fromkeys(names, "cancelled")
+        assert {(each["definite"], each["error"]) for each in reply["decisions"]} == {(True, "wrong file")}
+        assert len({leader.machine.commands[name].rows[-1].index for name in names}) == 1
+
+
+def test_a_command_whose_dispatch_is_just_ahead_of_its_cancellation_is_not_called_cancelled():
+    with World(ResourceSpec(guarantee=Guarantee.KEYED)) as world:
+        names, leader = waiting(world, 3, lane="k"), world.leader()
+        token, first = FencingToken(1, leader.loop.raft.current_term), leader.record(names[0])
+        propose(leader.loop, Dispatch("ledger", token, [DispatchRow(first.index, 1)]))
+        reply = world.reply(leader, "command.cancel_many", ids=names)
+        assert answers(reply) == {"p0": "requested", "p1": "cancelled", "p2": "cancelled"}
 
 
 def test_long_ids_fit_into_small_entries():

@@ -143,6 +143,18 @@ def test_commands_that_are_cancelled_together_get_a_line_each() -> None:
     assert [line["id"] for line in events(logs)] == [each.operation_id for each in many] * turns
 
 
+def test_a_large_cancellation_of_waiting_commands_names_each_once_in_few_lines() -> None:
+    loop = Loop()
+    log, entry = CommandLog(loop, Lines.SOME), replace(END, data=encode(Many.of(Cancel("", TOKEN, False, ""), [])))
+    many = [replace(ended(number, CommandState.CANCELLED), attempt=0) for number in range(LINES_AT_ONCE + 200)]
+    with capture_logs() as logs:
+        log.commands_changed(changes_of([entry], [many]))
+        loop.turns()
+    shared = [line["ids"] for line in logs if line["event"] == "commands_cancelled"]
+    named = [line["id"] for line in logs if line["event"] == "command finished"] + [*shared[0], *shared[1]]
+    assert (named, len(shared)) == ([each.operation_id for each in many], 2)
+
+
 @pytest.mark.parametrize("state", [CommandState.SUCCEEDED, CommandState.DEAD])
 def test_only_success_lines_are_rate_limited(state: CommandState) -> None:
     loop = Loop()

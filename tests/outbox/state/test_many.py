@@ -5,8 +5,10 @@ from msgspec.structs import astuple, replace
 
 from fencepost.base.errors import UnknownEntry
 from fencepost.base.token import FencingToken
+from fencepost.outbox.state import operator_requests
 from fencepost.outbox.state.cancelling import is_being_cancelled
 from fencepost.outbox.state.codec import (
+    CANCEL,
     REDRIVE,
     BeginCancel,
     Cancel,
@@ -66,6 +68,24 @@ def test_one_entry_for_many_ids_equals_a_single_entry_for_each():
                 if len(changed) > 1:
                     changed_several.add(type(request))
     assert changed_several == {Cancel, Resolve, Discard}
+
+
+@pytest.mark.parametrize("count", [2, 30])
+def test_cancelling_untouched_commands_together_gives_the_same_digest_as_the_plain_rule(count, monkeypatch):
+    """Two commands stay in memory, and thirty go into the archive at once."""
+
+    def cancelled():
+        script = at_level(FLOOR_LEVEL)
+        names = [script.submit(f"op{number}").operation_id for number in range(count + 1)]
+        script.write(Many.of(Cancel("", script.token, False, "wrong file"), names[1:]))
+        assert script.machine.archive.count == (count if count > 2 else 0)
+        return script.machine.state_digest(), list(script.machine.snapshot())
+
+    with monkeypatch.context() as patch:
+        patch.setitem(operator_requests._SINGLE_RULES, CANCEL, None)
+        together = cancelled()
+    monkeypatch.setattr(operator_requests, "cancel_untouched", lambda *_: [])
+    assert together == cancelled()
 
 
 def test_a_snapshot_in_progress_does_not_see_later_cancels():
