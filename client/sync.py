@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import functools
-import queue
 import weakref
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from concurrent.futures import Future
@@ -23,6 +22,7 @@ from .api import TTL_S, Client
 from .command import Command
 from .listing import Listing
 from .requests import closed_error
+from .sync_bulk import submit_blocking
 from .sync_holder import SyncLeader, lead_blocking
 
 if TYPE_CHECKING:
@@ -165,29 +165,8 @@ class SyncClient:
         timeout_s: Duration | None = None,
     ) -> Iterator[tuple[C, Answer | FencepostError]]:
         """As :meth:`Client.submit_many`. ``commands`` is read on the calling thread, so it may use a database."""
-        pending: dict[Future[Answer], C] = {}
-        ended: queue.SimpleQueue[Future[Answer]] = queue.SimpleQueue()
-
-        def drain(keep: int) -> Iterator[tuple[C, Answer | FencepostError]]:
-            while len(pending) > keep or not ended.empty():
-                future = ended.get()
-                error = future.exception()
-                yield pending.pop(future), error if isinstance(error, FencepostError) else future.result()
-
-        try:
-            for command in commands:
-                future = self._start(self._client.submit(command, wait=wait, timeout_s=timeout_s))
-                pending[future] = command
-                future.add_done_callback(ended.put)
-                yield from drain(max(window, 1) - 1)
-        except Exception:
-            yield from drain(0)
-            raise
-        else:
-            yield from drain(0)
-        finally:
-            for future in pending:
-                future.cancel()
+        start = functools.partial(self._client._start, wait=wait, timeout_s=timeout_s)
+        return submit_blocking(start, self._start, commands, window)
 
     def _wait_for[T](self, work: Coroutine[Any, Any, T]) -> T:
         future = self._start(work)

@@ -6,8 +6,10 @@ import threading
 import pytest
 
 from fencepost import Client, CommandInvalid, OutcomeUnknown, SyncClient, TransportError
+from fencepost.base.tracing import continuing
+from fencepost.outbox.requests import AnswerStatus
 
-from ..transport.world import FakeNode, command, silent
+from ..transport.world import FakeNode, answering, command, done, silent
 
 
 async def test_each_loop_gets_a_connection_that_ends_with_it():
@@ -67,3 +69,53 @@ async def test_submit_many_reads_its_commands_on_the_calling_thread_and_limits_t
         await asyncio.to_thread(consume)
     assert isinstance(results.pop(command("")), CommandInvalid)
     assert {each.operation_id: answer.index for each, answer in results.items()} == {"a": 1, "b": 2, "c": 3}
+
+
+async def test_submit_many_sends_each_command_with_its_trace_while_the_source_still_waits():
+    parents, has_arrived = [f"00-{number:032x}-{number:016x}-01" for number in (1, 2)], threading.Event()
+
+    def source():
+        for parent in parents:
+            with continuing({"traceparent": parent}):
+                yield command(parent)
+        assert has_arrived.wait(30)
+
+    async with FakeNode() as node:
+        with SyncClient([node.address]) as client:
+            results = asyncio.create_task(asyncio.to_thread(list, client.submit_many(source())))
+            await node.changes.until(lambda: len(node.submissions) == 2)
+            has_arrived.set()
+            assert len(await results) == 2
+    assert [each.data.count(parent.encode()) for each, parent in zip(node.submissions, parents, strict=True)] == [2, 2]
+
+
+async def test_closing_gives_each_command_of_submit_many_its_error():
+    commands = [command("a"), command("b")]
+    async with FakeNode(script=silent) as node:
+        with SyncClient([node.address]) as client:
+            results = asyncio.create_task(asyncio.to_thread(dict, client.submit_many(commands)))
+            await node.changes.until(lambda: len(node.submissions) == 2)
+        assert {each: type(error) for each, error in (await results).items()} == dict.fromkeys(commands, OutcomeUnknown)
+        with pytest.raises(TransportError, match="closed"):
+            next(client.submit_many(commands))
+
+
+async def test_leaving_submit_many_ends_the_retries_of_its_commands():
+    def leave():
+        results = client.submit_many([command("left")._replace(lane="one"), command("")], window=2)
+        assert isinstance(next(results)[1], CommandInvalid)
+        results.close()
+        client.call("anything", {})  # Its answer shows that the node has had every earlier try.
+        node.script = done
+        client.submit(command("later")._replace(lane="one"))
+
+    async with FakeNode(script=answering(AnswerStatus.RETRY, "BUSY")) as node:
+        with SyncClient([node.address]) as client:
+            await asyncio.to_thread(leave)
+    assert node.ledger.effects == ["later"]
+
+
+async def test_submit_many_raises_for_what_is_no_command():
+    async with FakeNode() as node:
+        with SyncClient([node.address]) as client, pytest.raises(AttributeError):
+            await asyncio.to_thread(list, client.submit_many([None]))
