@@ -76,7 +76,7 @@ def records_of(request: ReadRecords, found: Found, size_max: int | None, db: Con
         places = _in_stream(Stream(db, request.stream, head.first, found.tip), request.stream, wanted)
     else:
         links = links_in(db, range(min(wanted), max(wanted) + 1)) if has_links else ()
-        linked = {link.offset: link[:3] for link in links}
+        linked = {link[0]: link for link in links}
         places = (linked.get(offset) or (offset, "", 0) for offset in wanted)
     records, size, offsets = list[StoredRecord](), 0, range(0)
     for offset, stream, version in places:

@@ -28,14 +28,6 @@ _OFFSET = (1 << _OFFSET_BITS) - 1
 _LINKS_FROM = "SELECT * FROM links WHERE last_offset >= ? ORDER BY last_offset"
 
 
-class Link(NamedTuple):
-    offset: int
-    stream: str
-    version: int
-    previous: int
-    """The offset of the stream's previous record, or 0."""
-
-
 class Tip(NamedTuple):
     version: int
     offset: int
@@ -142,24 +134,22 @@ class Tips:
     def forget(self, gone: range) -> None:
         """Follow a truncation. Links stay for as long as a start would read them."""
         db = self._db
-        milestones = [
-            (link.stream, link.version) for link in links_in(db, gone) if link.stream and not link.version % MILESTONE
-        ]
+        milestones = [(name, version) for _, name, version in links_in(db, gone) if name and not version % MILESTONE]
         db.executemany("DELETE FROM milestones WHERE stream = ? AND version = ?", milestones)
         rows = "SELECT last_offset FROM links WHERE last_offset <= ? ORDER BY last_offset LIMIT ?"
         limits = min(gone.stop - 1, self._stored_to), 2 * tables.STEP_RECORDS
         db.execute(f"DELETE FROM links WHERE last_offset IN ({rows})", limits)
 
 
-def links_in(db: Connection, offsets: range) -> Iterator[Link]:
-    """The links of the records with these offsets, in order. A record without a stream may have none."""
+def links_in(db: Connection, offsets: range) -> Iterator[tuple[int, str, int]]:
+    """The offset, stream and version of each of these records, in order. One without a stream may be left out."""
     for last, blob in db.execute(_LINKS_FROM, (offsets.start,)):
-        names, versions, previous = tables.unpacked(blob)
-        for link in map(Link, range(last + 1 - len(names), last + 1), names, versions, previous):
-            if link.offset >= offsets.stop:
-                return
-            if link.offset >= offsets.start:
-                yield link
+        names, versions, _ = tables.unpacked(blob)
+        first = last + 1 - len(names)
+        part = slice(max(offsets.start - first, 0), max(offsets.stop - first, 0))
+        yield from zip(range(first, last + 1)[part], names[part], versions[part], strict=True)
+        if last + 1 >= offsets.stop:
+            return
 
 
 class Stream:

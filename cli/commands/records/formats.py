@@ -1,7 +1,6 @@
 """Converts between the bytes of a record and what the command line takes and shows."""
 
 import base64
-from contextlib import suppress
 from typing import Any
 
 import click
@@ -46,11 +45,13 @@ def _without_exact_numbers(value: Any) -> Any:
 
 def from_record(data: bytes, format_: str) -> tuple[str, Any]:
     """The format that was used, and the value. A record that does not fit ``format_`` is given as base64."""
-    with suppress(ValueError, TypeError, DecodeError, RecursionError):
+    try:
         if format_ == "text":
             return format_, data.decode()
         if format_ == "msgpack":
             return format_, plain(msgpack.decode(data))
+    except ValueError, TypeError, DecodeError, RecursionError:
+        pass  # ``suppress`` would cost more than the conversion of most records.
     return "base64", base64.b64encode(data).decode()
 
 

@@ -179,7 +179,7 @@ class _Printer:
 
     def rows(self, page: list[StoredRecord]) -> list[dict[str, Any]]:
         rows = []
-        for record in decoded(page, BYTES):
+        for record in page:
             used, value = from_record(record.data, self._format)
             if used == "msgpack" and not self._render.machine:
                 value = dumps(value)
@@ -192,7 +192,7 @@ class _Printer:
                     "offset": record.offset,
                     "time_ns": record.time_ns,
                     "key": record.key,
-                    "stream": record.stream,
+                    "stream": record.stream or None,
                     "version": record.version or None,
                     "format": used,
                     "data": value,

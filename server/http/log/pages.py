@@ -11,8 +11,6 @@ from ....api.record_json import JsonForm
 from ....api.records import OFFSET_MAX, PAGE_RECORDS, Name, ReadRecords, StoredRecord
 from ....base.errors import CommandInvalid
 from ....base.replies import Int64
-from ....client.log.client import BYTES
-from ....client.log.reading import decoded
 from ....raft.reports import Consistency
 from ..commands import QueryTime, ReadQuery, query_time_ns
 from ..pacing import INLINE_BYTES, ON_LOOP_BYTES, Pacer
@@ -103,9 +101,9 @@ async def as_json(page: list[StoredRecord], form: JsonForm | None, pacer: Pacer)
 
 def _as_json(page: list[StoredRecord], form: JsonForm | None) -> list[tuple[str, bytes]]:
     found = []
-    for each in decoded(page, BYTES):
+    for each in page:
         position = f"{each.offset}-{each.version}-{each.time_ns:x}"
-        record = Record(each.offset, each.time_ns, each.key, each.stream, each.version, position)
+        record = Record(each.offset, each.time_ns, each.key, each.stream or None, each.version, position)
         try:
             record.data = UNSET if form is None else Raw(form.to_json(each.data))
         except ValueError:
