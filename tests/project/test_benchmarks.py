@@ -21,7 +21,7 @@ def test_the_comparison_measures_both_systems_in_one_run(tmp_path: Path) -> None
     text = run("benchmarks.compare", "--rounds", "1", "--seconds", "0.3", "--submitters", "1,16", "--json", str(report))
     rows = json.loads(report.read_text())["rows"]
     # CI installs etcd and h2load. If they are missing, the benchmark says how to install them.
-    systems = {"log", "tls", "outbox", "done", "etcd"}
+    systems = {"log", "tls", "outbox", "done", "keyed", "etcd"}
     assert {row["what"] for row in rows if row["submitters"] == 16} == systems, (
         "apt-get install etcd-server nghttp2-client"
     )
