@@ -115,6 +115,7 @@ class AdminClient:
         resource: str | None = None,
         effect: str | None = None,
         lane: str | None = None,
+        prefix: str | None = None,
         search: str | None = None,
         error: str | None = None,
         since: datetime | timedelta | None = None,
@@ -125,9 +126,9 @@ class AdminClient:
     ) -> Listing:
         """Iterate over the commands that pass all the given filters, in log order: ``async for command in ...``.
 
-        ``search`` is a part of the id, and ``error`` a part of the error in any letter case. ``since`` and ``until``
-        limit the time of submission; a ``timedelta`` means that long ago. ``timeout_s`` applies to each page of the
-        list. Raises :class:`CommandInvalid`, :class:`NoLeader` or :class:`NoEndpoint`.
+        ``prefix`` is the start of the id, ``search`` a part of it, and ``error`` a part of the error in any letter
+        case. ``since`` and ``until`` limit the time of submission; a ``timedelta`` means that long ago. ``timeout_s``
+        applies to each page. Raises :class:`CommandInvalid`, :class:`NoLeader` or :class:`NoEndpoint`.
         """
         now_ns = time.time_ns()
         since_ns, until_ns = (moment_ns(-abs(t) if isinstance(t, timedelta) else t, now_ns) for t in (since, until))
@@ -136,7 +137,7 @@ class AdminClient:
             given
             | {"state": state if isinstance(state, str) else None, "order": "newest" if newest_first else "oldest"}
             | {"states": () if isinstance(state, str) else list(state or ())}
-            | {"since_ns": since_ns, "until_ns": until_ns or None}
+            | {"prefix": prefix, "since_ns": since_ns, "until_ns": until_ns or None}
         )
         return Listing(self, query, limit, timeout_s)
 

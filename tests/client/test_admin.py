@@ -87,6 +87,7 @@ async def test_commands_are_filtered_across_pages(cluster, client, monkeypatch):
     assert await ids(state=[CommandState.SUCCEEDED, "failed"]) == "a"
     assert await ids(newest_first=True, limit=3) == "dcb"
     assert await ids(error="card expired") == "d"
+    assert (await ids(prefix="c-"), await ids(prefix="list")) == ("c", "")
     assert await ids(since=timedelta(days=1), until=datetime(2099, 1, 1, tzinfo=UTC)) == "abcd"
     assert await ids(until=timedelta(days=1)) == await ids(limit=0) == await ids(resource="mail") == ""
     with pytest.raises(CommandInvalid, match="daed"):
