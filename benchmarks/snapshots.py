@@ -92,12 +92,12 @@ def filled(records: int, state: OutboxMachine | None = None) -> Applier:
 
 
 def having_run(commands: Iterable[tuple[Command, str]], state: OutboxMachine | None = None) -> Applier:
-    """A state in which each of these commands of the resource "ledger" has failed with its error, or has succeeded."""
+    """A state in which each of these commands of one resource has failed with its error, or has succeeded."""
     applier = Applier(state_machines(state or OutboxMachine(), PlainLog()))
     applier.apply([Entry(1, 1, EntryKind.NO_OP, FIRST_NS, level_entry(SUPPORTED_LEVEL))])
     token = FencingToken(1, 1)
     for batch in batched(commands, BATCH, strict=False):
-        first = applier.last_applied + 1
+        first, resource = applier.last_applied + 1, batch[0][0].resource
         outcomes = [
             OutcomeRow(row, 1, AttemptVerdict.FAILED, b"", error, 0)
             if error
@@ -105,8 +105,8 @@ def having_run(commands: Iterable[tuple[Command, str]], state: OutboxMachine | N
             for row, (_, error) in enumerate(batch, first)
         ]
         data = [encode(command) for command, _ in batch]
-        data.append(encode(Dispatch("ledger", token, [DispatchRow(each.index, 1) for each in outcomes])))
-        data.append(encode(Outcome("ledger", token, outcomes)))
+        data.append(encode(Dispatch(resource, token, [DispatchRow(each.index, 1) for each in outcomes])))
+        data.append(encode(Outcome(resource, token, outcomes)))
         applier.apply([Entry(at, 1, EntryKind.OUTBOX, FIRST_NS + first, each) for at, each in enumerate(data, first)])
     return applier
 

@@ -7,8 +7,9 @@ are random, payloads have mixed sizes, and there is a lane or stream for every t
 node is a follower, and the other interfaces ask the leader. Each cell has a new process, and every answer is checked.
 
 A line for each cell gives the figures of one call. The caller's time includes its start only for the command line and
-the baseline, which is a bare interpreter, or VACUUM INTO for a machine. That of the embedded node includes its work as
-a follower. The table at the end has the processor time of caller and nodes together, and the caller's peak memory.
+the baseline, which is a bare interpreter, a copy of the backup, or VACUUM INTO for a machine. That of the embedded node
+includes its work as a follower. The table at the end has the processor time of caller and nodes together, and the
+caller's peak memory.
 """
 
 import argparse
@@ -45,7 +46,7 @@ Table = dict[str, dict[str, Figures]]
 
 async def measure(state: State, feature: Feature, interface: str, repeats: int) -> Figures:
     cluster, calls, cell = state.cluster, [], f"{feature.title_at(state.size)} through {interface}"
-    for _ in range(1 if feature.count else 1 + min(repeats, SLOW_CALLS.get(interface, repeats))):
+    for _ in range(1 if feature.count else 1 + min(repeats, feature.calls, SLOW_CALLS.get(interface, repeats))):
         call = feature.prepare(state)
         calls.append(await call if inspect.isawaitable(call) else call)
     await cluster.all_ready(within_s=120)

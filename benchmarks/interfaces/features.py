@@ -19,7 +19,9 @@ class Feature(NamedTuple):
     method: str
     prepare: Callable[[State], Call | Awaitable[Call]]
     count: int = 0
-    """The most that its title stands for. A feature without a count is quick, and is called several times."""
+    """The most that its title stands for. A feature with a count is called once."""
+    calls: int = 1000
+    """The most calls that are timed after a first one. With 0, that first one is timed."""
 
     def title_at(self, size: int) -> str:
         return self.title.format(f"{min(self.count, size):,}")
@@ -93,6 +95,11 @@ def backup(state: State) -> Call:
     return str(state.cluster.folder / "backup"), True
 
 
+async def restore(state: State) -> Call:
+    await state.client.backup(path := backup(state)[0], overwrite=True)
+    return {"file": path, "out": state.path()}, True
+
+
 def transfer(state: State) -> Call:
     return {"plain": str(state.cluster.folder / "plain.db"), "out": state.path()}, True
 
@@ -107,11 +114,12 @@ FEATURES = {
         f"List the newest {PAGE}", "commands", "find", lambda _: ({"newest_first": True, "limit": PAGE}, PAGE)
     ),
     "list": Feature("List {}", "commands", "list_many", first, LISTED),
-    "since": Feature("Filter by time", "commands", "find", lambda state: ({"since": state.since}, RARE), 1),
-    "lane": Feature("Filter by lane", "commands", "find", lambda state: group(state, "lane"), 1),
-    "error": Feature("Filter by error", "commands", "find", lambda _: ({"error": "Frozen"}, RARE), 1),
-    "prefix": Feature("Filter by prefix", "commands", "find", lambda _: ({"prefix": "refund-"}, RARE), 1),
-    "backup": Feature("Back up the commands", "commands", "backup", backup, 1),
+    "since": Feature("Filter by time", "commands", "find", lambda state: ({"since": state.since}, RARE), calls=2),
+    "lane": Feature("Filter by lane", "commands", "find", lambda state: group(state, "lane"), calls=2),
+    "error": Feature("Filter by error", "commands", "find", lambda _: ({"error": "Frozen"}, RARE), calls=2),
+    "prefix": Feature("Filter by prefix", "commands", "find", lambda _: ({"prefix": "refund-"}, RARE), calls=2),
+    "backup": Feature("Back up the commands", "commands", "backup", backup, calls=0),
+    "restore": Feature("Restore the commands", "commands", "restore", restore, calls=0),
     "submit": Feature("Submit one", "commands", "submit", lambda state: (state.command(), "succeeded")),
     "wait": Feature("Submit one, and wait later", "commands", "wait", lambda state: (state.command(), "succeeded")),
     "submit-many": Feature("Submit {}", "commands", "submit_many", submit_many, MANY),
@@ -123,13 +131,14 @@ FEATURES = {
     "read": Feature("Read {} records", "log", "read_many", first, LISTED),
     "follow": Feature("Follow {} records", "log", "follow", follow, LISTED),
     "cursor": Feature("Follow {} with a cursor", "log", "follow_saving", lambda it: follow(it, it.name()), LISTED),
-    "log-backup": Feature("Back up the log", "log", "backup", backup, 1),
+    "log-backup": Feature("Back up the log", "log", "backup", backup, calls=0),
+    "log-restore": Feature("Restore the log", "log", "restore", restore, calls=0),
     "append": Feature("Append one", "log", "append", append),
     "append-many": Feature("Append {}", "log", "append_many", append_many, MANY),
     "truncate": Feature("Truncate {}", "log", "truncate", truncate, MANY),
     "query": Feature("Read a machine's row", "store", "query", query),
-    "export": Feature("Export a machine", "store", "export", transfer, 1),
-    "import": Feature("Import a machine", "store", "import_", transfer, 1),
+    "export": Feature("Export a machine", "store", "export", transfer, calls=0),
+    "import": Feature("Import a machine", "store", "import_", transfer, calls=0),
     "propose": Feature("Propose one", "store", "propose", lambda state: (state.record(), 1)),
     "propose-many": Feature("Propose {}", "store", "propose_many", propose_many, MANY),
 }

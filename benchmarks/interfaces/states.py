@@ -105,7 +105,8 @@ class State:
     def write_older_commands(self) -> None:
         """They are given to the nodes as a snapshot, because submitting a million would take minutes.
 
-        One in a hundred has failed, and a few have a rare error or a rare prefix.
+        Their resource is no longer defined, or the nodes would notice that it lacks their effects. One in a hundred has
+        failed, and a few have a rare error or a rare prefix.
         """
 
         def row(number: int) -> Row:
@@ -115,7 +116,7 @@ class State:
         older = range(self.size - RARE)
         refunds, frozen = map(set, batched(self.random.sample(older, 2 * RARE), RARE, strict=False))
         rows = self._noted(map(row, older), "lane")
-        state = having_run((converted(command_of(each)), error_of(each)) for each in rows)
+        state = having_run((converted(command_of(each, "retired")), error_of(each)) for each in rows)
         for node in self.cluster.nodes:
             write_snapshot(self.cluster.folder / f"{node}.toml", state)
 

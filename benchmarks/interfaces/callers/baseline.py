@@ -9,6 +9,7 @@ from typing import Any
 from benchmarks.interfaces.timing import Interface
 
 VACUUM = "import sqlite3, sys; sqlite3.connect(sys.argv[1]).execute('VACUUM INTO ?', [sys.argv[2]])"
+COPY = "import os, shutil, sys; os.fsync(os.open(shutil.copy(*sys.argv[1:]), os.O_RDONLY))"
 
 
 class Programs(Interface):
@@ -27,6 +28,10 @@ class Programs(Interface):
 class Caller(Programs):
     def start(self, _: None) -> bool:
         return bool(subprocess.check_output([sys.executable, "-P", "-c", "print(1)"]))
+
+    def restore(self, given: dict[str, Any]) -> bool:
+        subprocess.check_call([sys.executable, "-P", "-c", COPY, given["file"], given["out"]])
+        return Path(given["out"]).stat().st_size > 0
 
     def export(self, given: dict[str, Any]) -> bool:
         subprocess.check_call([sys.executable, "-P", "-c", VACUUM, given["plain"], given["out"]])

@@ -68,7 +68,7 @@ class Caller(Programs):
         return self._find("succeeded", "command", "watch", row["id"])
 
     def find(self, filters: dict[str, Any]) -> int:
-        return self._rows(b"ledger", "command", "list", *options_of(filters))
+        return self._rows(b"credit", "command", "list", *options_of(filters))
 
     list_many = find
 
@@ -90,6 +90,11 @@ class Caller(Programs):
     def backup(self, path: str) -> bool:
         self._find(".", "snapshot", "save", path, "--force")
         return Path(path).stat().st_size > 0
+
+    def restore(self, given: dict[str, Any]) -> bool:
+        return (
+            self._find(r"^incarnation +(\d+)", "snapshot", "restore", given["file"], given["out"], "--node=n1") == "2"
+        )
 
     def append(self, row: dict[str, Any]) -> int:
         return self._count(r"^\d+$", "record", "append", row["data"], "--id", row["id"], "--stream", row["stream"])
