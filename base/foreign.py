@@ -8,7 +8,8 @@ from typing import Any, TypeAliasType, get_args, get_origin
 
 
 def is_instance(value: object, module: str, *names: str) -> bool:
-    return _inherits(value.__class__, module, names)
+    kind: type = value.__class__
+    return _inherits(kind, module, names)
 
 
 @lru_cache(maxsize=1024)

@@ -8,9 +8,13 @@ A failure in between leaves the command in doubt.
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from ...base.foreign import is_instance
+
+if TYPE_CHECKING:
+    from sqlalchemy import Connection
+    from sqlalchemy.orm import Session
 
 
 @dataclass
@@ -24,7 +28,7 @@ class SessionWatch:
     """Makes the record unfinished again. It is given the ledger's connection."""
     own: Any = None
     """SQLAlchemy's connection to the ledger."""
-    _session: Any = None
+    _session: Session | None = None
     _listening: list[tuple[Any, Callable[..., Any]]] = field(default_factory=list)
 
     def begin(self, target: Any) -> Any:
@@ -36,7 +40,7 @@ class SessionWatch:
             self._listen(target, "after_begin", lambda _, __, connection: self._joined(connection))
             for connection, *_ in context._connections.values():  # A hook may have opened some already.
                 self._joined(connection)
-        self._listen(self.own, "commit", self._committing)
+        self._listen_to_commit(self.own)
         self._listen(self.own, "before_cursor_execute", self._executing)
         return context
 
@@ -60,10 +64,12 @@ class SessionWatch:
         event = getattr(target.dispatch, name).for_modify(target.dispatch)
         while hasattr(event, "local"):  # A connection's event joins its own listeners with those of its engine.
             event = event.local
-        if target is not self._session:
-            target._has_events = True
         event.listeners.append(listener)
         self._listening.append((event.listeners, listener))
+
+    def _listen_to_commit(self, connection: Connection) -> None:
+        connection._has_events = True  # Otherwise it calls none of its listeners.
+        self._listen(connection, "commit", self._committing)
 
     def _executing(self, _: Any, __: Any, statement: str, parameters: Any, *___: Any) -> tuple[str, Any]:
         self.before_statement()
@@ -72,7 +78,7 @@ class SessionWatch:
     def _joined(self, connection: Any) -> None:
         if connection is not self.own and connection not in self._others:
             self._others.add(connection)
-            self._listen(connection, "commit", self._committing)
+            self._listen_to_commit(connection)
 
     def _committing(self, connection: Any) -> None:
         """Called before each connection's commit. The first call does the work, after the session's last flush."""

@@ -8,7 +8,7 @@ import asyncio
 import sqlite3
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
-from typing import Any
+from typing import TYPE_CHECKING, Any, cast
 
 from ...base.errors import ConfigurationError
 from ...base.foreign import is_instance
@@ -26,6 +26,9 @@ from .sending import send
 from .sessions import SessionWatch
 from .steps import UNFINISHED, LedgerSteps
 from .watch import Watch
+
+if TYPE_CHECKING:
+    from sqlalchemy.dialects.postgresql.asyncpg import AsyncAdapt_asyncpg_connection
 
 _SQLALCHEMY = ("Session", "Connection", "AsyncSession", "AsyncConnection")
 
@@ -118,9 +121,9 @@ class Transaction:
 
     async def _send_begin(self) -> None:
         """SQLAlchemy's adapter of asyncpg would send BEGIN only with its own first statement, after our script."""
-        adapter: Any = self._database.driver
+        adapter = cast("AsyncAdapt_asyncpg_connection", self._database.driver)
         try:
-            await adapter._start_transaction()
+            await adapter._start_transaction()  # type: ignore[no-untyped-call]
         except Exception:  # Use a statement, so that SQLAlchemy notices a broken connection.
             await self.run(LedgerSteps.one_by_one, ["SELECT 1"])
 

@@ -263,3 +263,20 @@ async def test_every_login_of_the_group_that_may_create_the_ledger_can_use_it(ba
         await as_login(urls["staff"], "staff")
     bank.query(raised.value.next_step.partition("run: ")[2].replace("your_role", "staff"))
     assert await as_login(urls["staff"], "staff") is SUCCEEDED
+
+
+@using("postgres:session+psycopg", "postgres:session+asyncpg")
+async def test_the_applications_listeners_hear_only_the_handler_and_ours_are_removed(bank):
+    event, heard, lent = pytest.importorskip("sqlalchemy").event, [], []
+
+    def script(context, payload, session):
+        plain = getattr(session, "sync_session", session)
+        lent.extend((plain.dispatch.after_begin, plain.connection().dispatch.commit))
+        event.listen(plain.connection(), "commit", lambda _: heard.append("commit"))
+        yield from pay(context, payload, session)
+
+    resource = await bank.resource(script)
+    engine = getattr(bank.engine, "sync_engine", bank.engine)
+    event.listen(engine, "before_cursor_execute", lambda _, __, sql, *___: heard.append(sql.split()[0]))
+    assert (await outcome_of(resource, attempt("a"))).status is AttemptStatus.SUCCEEDED
+    assert (heard, list(map(len, lent))) == (["INSERT", "commit"], [0, 1])
