@@ -2,9 +2,10 @@
 
 import json
 from collections.abc import Awaitable, Callable
+from datetime import UTC, datetime, timedelta
 from typing import Any, NamedTuple
 
-from benchmarks.interfaces.states import LEADER, RARE, State, error_of
+from benchmarks.interfaces.states import GROUP, LEADER, State, fails
 from fencepost import Wait
 
 MANY, REDRIVEN, LISTED, PAGE = 10_000, 500, 100_000, 50
@@ -29,12 +30,25 @@ class Feature(NamedTuple):
 
 def look_up(state: State) -> Call:
     row = state.random.choice(state.samples)
-    return row["id"], "failed" if error_of(row) else "succeeded"
+    return row["id"], "failed" if fails(row) else "succeeded"
 
 
 def group(state: State, field: str) -> Call:
     name = state.random.choice(state.samples)[field]
     return {field: name}, state.groups[name]
+
+
+# Each call has a new filter, because the nodes remember where a recent one has found nothing.
+def since(state: State) -> Call:
+    return {"since": (datetime.now(UTC) - timedelta(days=1)).isoformat()}, GROUP
+
+
+def error(state: State) -> Call:
+    return {"error": state.random.choice(state.errors).lower()}, 1
+
+
+def prefix(state: State) -> Call:
+    return {"prefix": state.random.choice(state.samples)["id"][:12]}, 1
 
 
 def first(state: State) -> Call:
@@ -43,7 +57,7 @@ def first(state: State) -> Call:
 
 def submit_many(state: State) -> Call:
     rows = [state.command(failing=0.01) for _ in range(min(MANY, state.size))]
-    return {"rows": rows, "file": state.file(map(json.dumps, rows))}, sum(not error_of(row) for row in rows)
+    return {"rows": rows, "file": state.file(map(json.dumps, rows))}, sum(not fails(row) for row in rows)
 
 
 async def cancel(state: State) -> Call:
@@ -54,9 +68,9 @@ async def cancel(state: State) -> Call:
 
 
 async def redrive(state: State) -> Call:
-    count, prefix = min(REDRIVEN, state.size), state.name()
-    await state.submit(state.command(1, prefix) for _ in range(count))
-    return {"prefix": prefix, "state": "failed"}, count
+    count, start = min(REDRIVEN, state.size), state.name()
+    await state.submit(state.command(1, start) for _ in range(count))
+    return {"prefix": start, "state": "failed"}, count
 
 
 def append(state: State) -> Call:
@@ -114,10 +128,10 @@ FEATURES = {
         f"List the newest {PAGE}", "commands", "find", lambda _: ({"newest_first": True, "limit": PAGE}, PAGE)
     ),
     "list": Feature("List {}", "commands", "list_many", first, LISTED),
-    "since": Feature("Filter by time", "commands", "find", lambda state: ({"since": state.since}, RARE), calls=2),
+    "since": Feature("Filter by time", "commands", "find", since, calls=2),
     "lane": Feature("Filter by lane", "commands", "find", lambda state: group(state, "lane"), calls=2),
-    "error": Feature("Filter by error", "commands", "find", lambda _: ({"error": "Frozen"}, RARE), calls=2),
-    "prefix": Feature("Filter by prefix", "commands", "find", lambda _: ({"prefix": "refund-"}, RARE), calls=2),
+    "error": Feature("Filter by error", "commands", "find", error, calls=2),
+    "prefix": Feature("Filter by prefix", "commands", "find", prefix, calls=2),
     "backup": Feature("Back up the commands", "commands", "backup", backup, calls=0),
     "restore": Feature("Restore the commands", "commands", "restore", restore, calls=0),
     "submit": Feature("Submit one", "commands", "submit", lambda state: (state.command(), "succeeded")),

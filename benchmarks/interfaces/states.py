@@ -8,36 +8,32 @@ import sys
 from collections import Counter
 from collections.abc import AsyncIterator, Iterable, Iterator
 from contextlib import asynccontextmanager, closing
-from datetime import UTC, datetime
 from itertools import batched
 from pathlib import Path
 from typing import Any
 
 from benchmarks.interfaces.callers.client import command_of
 from benchmarks.interfaces.callers.embedded import SCHEMA
-from benchmarks.interfaces.timing import BATCH
 from benchmarks.snapshots import having_run, write_snapshot
-from fencepost import Client, FencepostError, Wait
+from fencepost import Client, Command, FencepostError, Wait
 from fencepost.api.cluster import TransferLeader
 from fencepost.client.command import converted
 from fencepost.jepsen.rigs.nodes import LocalCluster
 from fencepost.server.config.cluster_files import HTTP_PORT_OFFSET, client_address
 
 LEADER, EMBEDDED = "n1", "n3"
-RARE = 20
-"""How many commands each filter finds, and about how many a lane or a stream has."""
+GROUP = 20
+"""About how many commands or records a lane or a stream has."""
+KEEPING = '[outbox]\nretention = "0s"\nretention_count = 0\n'
 RESOURCE = """
 [resources.{0}]
 kind = "sqlite"
 path = "{0}.db"
-schema = '''CREATE TABLE IF NOT EXISTS entries(
-    cents CONSTRAINT overdrawn CHECK (cents > 0), memo CONSTRAINT frozen CHECK (memo != 'frozen'))'''
+schema = "CREATE TABLE IF NOT EXISTS entries(cents CHECK (cents > 0), memo)"
 effects.credit.sql = "INSERT INTO entries VALUES (:cents, :memo)"
 """
 DEFINITIONS = {
-    "commands": '[outbox]\nretention = "0s"\nretention_count = 0\n'
-    + RESOURCE.format("ledger")
-    + RESOURCE.format("paused"),
+    "commands": KEEPING + RESOURCE.format("ledger") + RESOURCE.format("paused"),
     "log": "[log]\n",
     "store": "",
 }
@@ -45,10 +41,8 @@ DEFINITIONS = {
 Row = dict[str, Any]
 
 
-def error_of(row: Row) -> str:
-    """What SQLite says to this command, which is nothing if it succeeds."""
-    broken = "overdrawn" if not row["payload"]["cents"] else "frozen" if row["payload"]["memo"] == "frozen" else ""
-    return broken and f"CHECK constraint failed: {broken}"
+def fails(row: Row) -> bool:
+    return not row["payload"]["cents"]
 
 
 class State:
@@ -60,7 +54,8 @@ class State:
         self.groups = Counter[str]()
         """The size of each lane or stream."""
         self.samples: list[Row] = []
-        self.since, self.appended, self.truncated = datetime.now(UTC).isoformat(), 0, 0
+        self.errors: list[str] = []
+        self.appended = self.truncated = 0
         self._letters = self.random.randbytes(4096).hex()
 
     def name(self) -> str:
@@ -74,7 +69,7 @@ class State:
         return path
 
     def group(self) -> str:
-        return f"account-{self.random.randrange(self.size // RARE + 1)}"
+        return f"account-{self.random.randrange(self.size // GROUP + 1)}"
 
     def payload(self, failing: float = 0.0) -> Row:
         """Most have about a hundred bytes, and a few have some thousand."""
@@ -105,27 +100,30 @@ class State:
     def write_older_commands(self) -> None:
         """They are given to the nodes as a snapshot, because submitting a million would take minutes.
 
-        Their resource is no longer defined, or the nodes would notice that it lacks their effects. One in a hundred has
-        failed, and a few have a rare error or a rare prefix.
+        Their resource is no longer defined, or the nodes would notice that it lacks their effects. The first has
+        failed, and one in a hundred of the others, each with an error of its own.
         """
 
-        def row(number: int) -> Row:
-            made = self.command(0.01, "refund-" if number in refunds else "")
-            return made | {"payload": {"cents": 1, "memo": "frozen"}} if number in frozen else made
+        def run(row: Row) -> tuple[Command, str]:
+            if fails(row):
+                self.errors.append(f"Card {self.name()} was declined")
+            return converted(command_of(row, "retired")), self.errors[-1] if fails(row) else ""
 
-        older = range(self.size - RARE)
-        refunds, frozen = map(set, batched(self.random.sample(older, 2 * RARE), RARE, strict=False))
-        rows = self._noted(map(row, older), "lane")
-        state = having_run((converted(command_of(each, "retired")), error_of(each)) for each in rows)
+        rows = (self.command(0.01 if number else 1) for number in range(self.size - GROUP))
+        state = having_run(map(run, self._noted(rows, "lane")))
         for node in self.cluster.nodes:
             write_snapshot(self.cluster.folder / f"{node}.toml", state)
 
     async def fill_commands(self) -> None:
-        await self.submit(self._noted((self.command() for _ in range(RARE)), "lane"))
+        """Only these few are from today. The older ones are years old."""
+        await self.submit(self._noted((self.command() for _ in range(GROUP)), "lane"))
+
+    def _batches(self) -> Iterator[tuple[Row, ...]]:
+        return batched(self._noted((self.record() for _ in range(self.size)), "stream"), 2000, strict=False)
 
     async def fill_log(self) -> None:
         log = self.client.log()
-        for rows in batched(self._noted((self.record() for _ in range(self.size)), "stream"), 4 * BATCH, strict=False):
+        for rows in self._batches():
             await log.append(*(row["data"].encode() for row in rows), stream=[row["stream"] for row in rows])
 
     async def fill_store(self) -> None:
@@ -133,9 +131,7 @@ class State:
         with closing(sqlite3.connect(self.cluster.folder / "plain.db")) as plain, plain:
             plain.execute("PRAGMA cache_size = -500000")
             plain.execute(SCHEMA)
-            for rows in batched(
-                self._noted((self.record() for _ in range(self.size)), "stream"), 4 * BATCH, strict=False
-            ):
+            for rows in self._batches():
                 pairs = [(row["id"], row["data"]) for row in rows]
                 await self.client.propose(pairs, id=self.name())
                 plain.executemany("INSERT INTO store VALUES (?, ?)", pairs)
