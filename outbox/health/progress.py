@@ -54,6 +54,9 @@ class ResourceProgress:
 
         Later entries of the same batch may have changed them again, so their histories are read only up to that index.
         """
+        if all(each.state is CommandState.CANCELLED and len(each.rows) == 2 for each in changed):
+            # Of the waiting commands that one entry has cancelled, only the first of each lane makes a difference.
+            changed = list({each.lane: each for each in sorted(changed, key=lambda each: -each.index)}.values())
         rows = _rows_until(changed[0], index)
         time_ns = rows[-1].time_ns if rows else 0
         if any(_has_run_to_its_end(_rows_until(each, index)) for each in changed):

@@ -303,7 +303,8 @@ class Archive:
             self.loose[0] = new = Block(Volume(VolumeName(self.first, len(data), 0), data), 0)
         new.note_head(head)
         self.blocks[self.first], self.skipped, self._front = new, 0, _spread(head)
-        for cache in self._heads, self._records, *self._matches.values():
+        caches: list[dict[int, Any]] = [self._heads, self._records, *self._matches.values()]
+        for cache in caches:
             cache.pop(self.first, None)
         return new.hash - old.hash
 

@@ -93,23 +93,30 @@ _decode_rows = msgspec.msgpack.Decoder(list[HistoryRow]).decode
 _decode_full = msgspec.msgpack.Decoder(RecordOfRow).decode
 _plain, _of_row = attrgetter(*_Compact._fields[:-1]), attrgetter(*_Compact._fields)
 _shared = attrgetter("rows", "submitted_ns", "term", "effect")
-"""The fields that consecutive commands must have in common to form one run.
-
-A command with its own full history is always alone in its run, because its first history row holds its log index.
-"""
+"""The fields that consecutive compact commands must have in common to form one run. Any other has its own run."""
+_NO_ROWS = msgspec.Raw(_encode([]))
 
 
 def encode_block(commands: list[CommandRecord]) -> tuple[Head, bytes]:
-    runs = []
+    runs: list[Run] = []
     records: list[Any] = []
-    for (rows, submitted_ns, term, effect), group in groupby(commands, _shared):
-        run = list(group)
-        first = run[0]
-        records += run if first.stored_digest else [_of_row(each) if each.receipt else _plain(each) for each in run]
-        shared = msgspec.Raw(_encode([] if first.stored_digest else rows))
-        runs.append(Run(len(run), first.resource, effect, first.state, term, submitted_ns, first.finished_ns, shared))
+    for is_full, alike in groupby(commands, lambda each: each.stored_digest != b""):
+        if is_full:
+            records += (full := list(alike))
+            runs += [_run(1, each, _NO_ROWS) for each in full]
+            continue
+        for (rows, *_), group in groupby(alike, _shared):
+            run = list(group)
+            records += [_of_row(each) if each.receipt else _plain(each) for each in run]
+            runs.append(_run(len(run), run[0], msgspec.Raw(_encode(rows))))
     head = Head([each.operation_id for each in commands], [each.index for each in commands], runs)
     return head, _pack(head, records)
+
+
+def _run(length: int, first: CommandRecord, rows: msgspec.Raw) -> Run:
+    return Run(
+        length, first.resource, first.effect, first.state, first.term, first.submitted_ns, first.finished_ns, rows
+    )
 
 
 def encode_rest(head: Head, records: list[msgspec.Raw], skipped: int) -> tuple[Head, bytes]:

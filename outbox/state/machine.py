@@ -6,6 +6,7 @@ so an entry that a deposed leader prepared can still become a no-op.
 
 from collections.abc import Callable, Iterable
 from functools import reduce
+from itertools import pairwise
 from operator import attrgetter
 from typing import Any
 
@@ -29,6 +30,7 @@ from . import (
     uncertainty,
 )
 from .lifecycle import Expired, SubmitResult
+from .record import CommandRecord
 from .sealing import seal
 from .snapshot import CapturedChunks, load
 from .state import OutboxState
@@ -72,6 +74,10 @@ _RULES: dict[int, Callable[[OutboxState, Entry, Any], Any]] = {
 
 def _is_redrive(entry: Entry) -> bool:
     return entry.data[1:2] == bytes([codec.REDRIVE])
+
+
+def _is_reversed(later: CommandRecord, earlier: CommandRecord) -> bool:
+    return later.lane_position < earlier.lane_position
 
 
 class OutboxMachine(OutboxState):
@@ -122,8 +128,14 @@ class OutboxMachine(OutboxState):
 
     def _sort_put_back(self) -> None:
         """Sort once for a whole series of redrives, or a thousand of them would stall the node for seconds."""
+        recount = any(each.not_before_ns > each.submitted_ns for each in self.put_back)
         for resource in dict.fromkeys(each.resource for each in self.put_back):
-            self.sort_pending(resource, recount=any(each.not_before_ns > each.submitted_ns for each in self.put_back))
+            # Each command was added at the end. Often that is its place, and then a long backlog needs no sorting.
+            first = next(each for each in self.put_back if each.resource == resource)
+            pairs = pairwise(reversed(self.pending[resource].values()))
+            stop = next((pair for pair in pairs if pair[0] is first or _is_reversed(*pair)), None)
+            if recount or (stop and _is_reversed(*stop)):
+                self.sort_pending(resource, recount=recount)
         self.put_back.clear()
 
     def take(self, commands: Iterable[codec.Enqueued]) -> None:

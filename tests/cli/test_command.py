@@ -58,6 +58,7 @@ def test_list_can_show_the_newest_commands_first(filled: Cluster) -> None:
 def test_list_filters_by_id_error_and_time(filled: Cluster) -> None:
     assert ids(filled, "--search", "p-2") == ids(filled, "--prefix", "op-2") == ["op-2"]
     assert ids(filled, "--prefix", "p-2") == []
+    assert run("command", "list", "--prefix", "\udcff", "--endpoints", filled.endpoints).exit_code == 2
     assert ids(filled, "--error", "not null") == ["op-3"]
     assert ids(filled, "--error", "timeout") == []
     third = datetime.fromtimestamp(0, UTC) + timedelta(microseconds=filled.get("op-2")["submitted_ns"] // 1000)

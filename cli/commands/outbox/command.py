@@ -19,7 +19,7 @@ from ....api.commands import (
 from ....api.method import to_wire
 from ....api.sources import FindRows
 from ....base.errors import CheckFailed, CommandFailed, FencepostError, NotFound
-from ....base.values import suggested
+from ....base.values import encodable, suggested
 from ....client.api import Client
 from ....client.listing import Listing
 from ....outbox.state.command_state import CommandState
@@ -111,6 +111,8 @@ def filter_options(states: Collection[str], *, limit: int | None = None) -> Call
 
 def query_of(states: Collection[str], **fields: Any) -> ListCommands:
     given = {key: value for key, value in fields.items() if value is not None}
+    if any(isinstance(value, str) and value != encodable(value) for value in given.values()):
+        raise click.UsageError("a filter is not valid UTF-8")
     return ListCommands(states=tuple(map(CommandState, states)), **given)
 
 

@@ -14,7 +14,7 @@ from ....base.errors import FencepostError, NotFound, Outcome, WrongState, all_e
 from ....client.api import Client
 from ....client.listing import Row
 
-CANCELS_AT_ONCE = 2
+CANCELS_AT_ONCE = 4
 """How many cancel requests run in parallel. After ``command.begin_cancel``, their order no longer matters."""
 _SKIPPED = {"did": "skipped", "definite": True, "error": None}
 _UNKNOWN = {"did": "unknown", "definite": False, "state": None}

@@ -24,6 +24,7 @@ from fencepost.outbox.state.transitions import AttemptVerdict
 from fencepost.raft.core.entry import Entry, EntryKind
 from fencepost.raft.core.level import FLOOR_LEVEL
 
+from .archive_helpers import write
 from .ended_helpers import at_level, attempt, restored
 from .walk_helpers import RepairWalk
 
@@ -86,6 +87,18 @@ def test_cancelling_untouched_commands_together_gives_the_same_digest_as_the_pla
         together = cancelled()
     monkeypatch.setattr(operator_requests, "cancel_untouched", lambda *_: [])
     assert together == cancelled()
+
+
+@pytest.mark.parametrize("waiting", ["", "d"])
+@pytest.mark.parametrize("order", ["abc", "acb", "bac", "cba"])
+def test_dead_letters_that_are_redriven_in_place_are_pending_in_log_order(order, waiting):
+    script = at_level(FLOOR_LEVEL)
+    for name in "abc" + waiting:
+        script.submit(name)
+    for name in "abc":
+        attempt(script, name, AttemptVerdict.DEAD)
+    write(script.machine, *[Redrive(name, "", in_place=True) for name in order])
+    assert "".join(each.operation_id for each in script.machine.pending["ledger"].values()) == "abc" + waiting
 
 
 def test_a_snapshot_in_progress_does_not_see_later_cancels():
