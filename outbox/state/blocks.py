@@ -4,8 +4,7 @@ The head has what lookups, counts and retention need; the body has payloads and 
 the head can be read alone. Blocks enter the state digest: a change to these bytes needs a new feature level.
 """
 
-from array import array
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from itertools import accumulate, groupby
 from operator import attrgetter
 from struct import Struct
@@ -149,8 +148,13 @@ def decode_record(operation_id: str, index: int, run: Run, record: msgspec.Raw) 
     return attach_metadata(command, {}, receipt)
 
 
-def _marks(lanes: Iterable[str]) -> array[int]:
-    return array("H", array("q", map(hash, lanes)).tobytes())[::4]
+def packed(numbers: list[int]) -> Sequence[int]:
+    """The same numbers in eight bytes each."""
+    return memoryview(Struct(f"{len(numbers)}Q").pack(*numbers)).cast("Q")
+
+
+def _marks(lanes: list[str]) -> bytes:
+    return memoryview(Struct(f"{len(lanes)}q").pack(*map(hash, lanes))).cast("H")[::4].tobytes()
 
 
 class Block:
@@ -165,7 +169,7 @@ class Block:
     def __init__(self, volume: Volume, offset: int) -> None:
         self.volume = volume
         self.offset = offset
-        self.lane_marks = array("H")
+        self.lane_marks = b""
         """Two bytes of the hash of each command's lane. It is empty until :meth:`note_texts` is called."""
         self.header = volume.read(offset, _HEADER.size).ljust(_HEADER.size)
         head_bytes, _, body_bytes, _ = _HEADER.unpack(self.header)
@@ -179,12 +183,12 @@ class Block:
         return int(google_crc32c.value(self.header)) ** 2
 
     def note_head(self, head: Head) -> None:
-        self.indexes = memoryview(Struct(f"{len(head.ids)}Q").pack(*sorted(head.indexes))).cast("Q")
+        self.indexes = packed(sorted(head.indexes))
         self.summary = {name: tuple(set(map(attrgetter(name), head.runs))) for name in ("state", "resource", "effect")}
         times = [run.submitted_ns for run in head.runs]
         self.summary["submitted_ns"] = min(times), max(times)
 
-    def note_texts(self, lanes: Iterable[str], errors: Iterable[str]) -> None:
+    def note_texts(self, lanes: list[str], errors: list[str]) -> None:
         """Remember a little of what only the body has, so that a later search seldom needs to read the payloads."""
         self.lane_marks = _marks(lanes)
         if sum(map(len, distinct := set(errors))) <= ERRORS_KEPT:
@@ -192,8 +196,10 @@ class Block:
 
     def maybe_in_lane(self, lane: str) -> list[int]:
         """The positions of the lane's commands, and seldom of others. :meth:`note_texts` must have been called."""
-        mark, marks = _marks([lane]), self.lane_marks
-        return [at for at, each in enumerate(marks) if each == mark[0]] if mark.tobytes() in marks.tobytes() else []
+        if (mark := _marks([lane])) not in self.lane_marks:
+            return []
+        [wanted], marks = memoryview(mark).cast("H"), memoryview(self.lane_marks).cast("H")
+        return [at for at, each in enumerate(marks) if each == wanted]
 
     def encoded_head(self) -> bytes:
         head_bytes, checksum, _, _ = _HEADER.unpack(self.header)

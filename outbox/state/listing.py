@@ -1,6 +1,5 @@
 """Pages through the commands in log order, whether they are in memory or in the archive."""
 
-from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence
 from heapq import heapify, heappop, heappush, merge
@@ -9,7 +8,7 @@ from math import inf
 from operator import attrgetter, itemgetter
 
 from .archive import Archive, Matches
-from .blocks import Run
+from .blocks import Run, packed
 from .command_state import CommandState
 from .filters import Filter, is_scheduled, passing
 from .record import CommandRecord
@@ -143,4 +142,4 @@ def _search(archive: Archive, number: int, wanted: Filter) -> Matches | None:
     if len(positions) == len(block.indexes):
         return None
     indexes = sorted(map(archive.column(number, "index").__getitem__, positions))
-    return Matches(array("Q", indexes), array("I", positions))
+    return Matches(packed(indexes), packed(list(positions)))
