@@ -115,7 +115,7 @@ class StepExecutor:
         if self._applier.staging is not None:
             self._applier.staging.look_ahead(index)
         if actions.take_snapshot is None and self._raft.role is Role.FOLLOWER:
-            self.lazy.committed(index - before, now := self._host.now())
+            self.lazy.committed(self._raft.log, before + 1, index, now := self._host.now())
             if actions.persist or self.lazy.collects(now):
                 self.postponed = index
                 return

@@ -4,6 +4,11 @@ A batch has a fixed cost, such as calling the observers or the commit of a machi
 processors, that work also delays the nodes on which the callers wait.
 """
 
+from operator import attrgetter
+
+from ...core.entry import EntryKind
+from ...core.log import RaftLog
+
 LAZY_NS = 50_000_000
 """The longest time for which committed entries are collected."""
 BUSY_ENTRIES = 8
@@ -11,6 +16,10 @@ BUSY_ENTRIES = 8
 the program waits for."""
 READER_NS = 1_000_000_000
 """A node collects nothing for this long after a read, because the next read would have to wait for all of it."""
+_PROMPT = frozenset({EntryKind.NO_OP, EntryKind.CONFIGURATION, EntryKind.CLUSTER})
+_OVERDUE = 1
+"""Unlike 0, this keeps later entries of the same turn from starting a new wait."""
+_kind = attrgetter("kind")
 
 
 class LazyApply:
@@ -21,7 +30,8 @@ class LazyApply:
         """Whether the leader can settle outcomes without this node."""
         self.subscribers = 0
         """How many of the program's tasks wait for the next entries."""
-        self._read_until, self._busy_entries = 0, BUSY_ENTRIES if has_machine else 1
+        self._has_machine = has_machine
+        self._read_until, self._busy_entries = 0, BUSY_ENTRIES
 
     def expect_batches(self) -> None:
         """Start collecting even if only one entry is committed at a time.
@@ -36,8 +46,14 @@ class LazyApply:
     def is_watched(self, now: int) -> bool:
         return now < self._read_until or self.subscribers > 0
 
-    def committed(self, entries: int, now: int) -> None:
-        if not self.until and self.is_spare and entries >= self._busy_entries:
+    def committed(self, log: RaftLog, first: int, last: int, now: int) -> None:
+        if self._has_machine:
+            if not self.until and self.is_spare and last - first + 1 >= self._busy_entries:
+                self.until = now + LAZY_NS
+        # A change to the cluster, such as a new or revoked credential, must hold on every node at once.
+        elif first < log.window_start or not _PROMPT.isdisjoint(map(_kind, log.slice(first, last))):
+            self.until = _OVERDUE
+        elif not self.until:
             self.until = now + LAZY_NS
 
     def collects(self, now: int) -> bool:
