@@ -4,6 +4,7 @@ import json
 import os
 import random
 import sqlite3
+import subprocess
 import sys
 from collections import Counter
 from collections.abc import AsyncIterator, Iterable, Iterator
@@ -12,8 +13,8 @@ from itertools import batched
 from pathlib import Path
 from typing import Any
 
+from benchmarks.interfaces.callers.cli import PROGRAM
 from benchmarks.interfaces.callers.client import command_of
-from benchmarks.interfaces.callers.embedded import SCHEMA
 from benchmarks.snapshots import having_run, write_snapshot
 from fencepost import Client, Command, FencepostError, Wait
 from fencepost.api.cluster import TransferLeader
@@ -89,7 +90,7 @@ class State:
             if isinstance(answer, FencepostError):
                 raise answer
 
-    def _noted(self, rows: Iterable[Row], group: str) -> Iterator[Row]:
+    def noted(self, rows: Iterable[Row], group: str) -> Iterator[Row]:
         share = 1000 / self.size
         for row in rows:
             self.groups[row[group]] += 1
@@ -110,31 +111,29 @@ class State:
             return converted(command_of(row, "retired")), self.errors[-1] if fails(row) else ""
 
         rows = (self.command(0.01 if number else 1) for number in range(self.size - GROUP))
-        state = having_run(map(run, self._noted(rows, "lane")))
+        state = having_run(map(run, self.noted(rows, "lane")))
         for node in self.cluster.nodes:
             write_snapshot(self.cluster.folder / f"{node}.toml", state)
 
-    async def fill_commands(self) -> None:
-        """Only these few are from today. The older ones are years old."""
-        await self.submit(self._noted((self.command() for _ in range(GROUP)), "lane"))
-
-    def _batches(self) -> Iterator[tuple[Row, ...]]:
-        return batched(self._noted((self.record() for _ in range(self.size)), "stream"), 2000, strict=False)
+    def _records(self) -> Iterator[Row]:
+        return self.noted((self.record() for _ in range(self.size)), "stream")
 
     async def fill_log(self) -> None:
         log = self.client.log()
-        for rows in self._batches():
+        for rows in batched(self._records(), 2000, strict=False):
             await log.append(*(row["data"].encode() for row in rows), stream=[row["stream"] for row in rows])
 
-    async def fill_store(self) -> None:
-        """The file plain.db gets the same rows."""
-        with closing(sqlite3.connect(self.cluster.folder / "plain.db")) as plain, plain:
+    def import_store(self) -> None:
+        """Every node begins with the rows of plain.db, because proposing a million would take minutes."""
+        cluster = self.cluster
+        with closing(sqlite3.connect(cluster.folder / "plain.db")) as plain, plain:
             plain.execute("PRAGMA cache_size = -500000")
-            plain.execute(SCHEMA)
-            for rows in self._batches():
-                pairs = [(row["id"], row["data"]) for row in rows]
-                await self.client.propose(pairs, id=self.name())
-                plain.executemany("INSERT INTO store VALUES (?, ?)", pairs)
+            plain.execute("CREATE TABLE store (key TEXT PRIMARY KEY, value TEXT NOT NULL)")
+            plain.executemany("INSERT INTO store VALUES (:id, :data)", self._records())
+        options = ["--cluster-id", cluster.cluster_id, "--nodes", ",".join(map("=".join, cluster.peers.items()))]
+        for node in cluster.nodes:
+            command = [*PROGRAM, "machine", "import", "plain.db", node, "--node", node, "--schema=schema.sql"]
+            subprocess.check_output([*command, *options], cwd=cluster.folder, env=cluster.environment)
 
 
 @asynccontextmanager
@@ -149,9 +148,14 @@ async def filled(name: str, folder: Path, size: int, seed: int) -> AsyncIterator
         state = State(cluster, client, size, seed)
         if name == "commands":
             state.write_older_commands()
+        elif name == "store":
+            state.import_store()
         cluster.start()
         if (await cluster.all_ready(within_s=120))["node_id"] != LEADER:
             await client.ask(TransferLeader(LEADER))
-        await getattr(state, f"fill_{name}")()
+        if name == "commands":  # Only these few are from today. The others are years old.
+            await state.submit(state.noted((state.command() for _ in range(GROUP)), "lane"))
+        elif name == "log":
+            await state.fill_log()
         await cluster.all_ready(within_s=120)
         yield state

@@ -12,8 +12,6 @@ from benchmarks.interfaces.timing import Job, timed
 from fencepost import ApplyContext, CommandFailed, Node, Outbox, SqliteMachine
 from fencepost.testing.cluster.local import end_with_parent
 
-SCHEMA = "CREATE TABLE store (key TEXT PRIMARY KEY, value TEXT NOT NULL)"
-
 outbox = Outbox()
 credit = outbox.declare("credit", resource="ledger", payload=dict[str, Any])
 
@@ -49,7 +47,7 @@ class Caller(SharedWithNode):
         return await self.cluster.read(lambda db: db.execute("SELECT value FROM store WHERE key = ?", [key]).fetchone())
 
 
-async def serve(state: str, file: Path) -> None:
+async def serve(node: Node[Any, Any], file: Path) -> None:
     async def work(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
             caller = Caller(Job(*json.loads(await reader.read())))
@@ -58,12 +56,17 @@ async def serve(state: str, file: Path) -> None:
         finally:
             writer.close()
 
-    machine = SqliteMachine(file.with_suffix(".db"), schema=SCHEMA, apply=insert) if state == "store" else None
-    node: Node[Any, Any] = Node(file, machine, outbox=outbox if state == "commands" else None)
     async with await asyncio.start_unix_server(work, file.with_suffix(".socket")), node:
         await node.stopped()
 
 
+def node_of(state: str, file: Path) -> Node[Any, Any]:
+    if state == "store":
+        schema = file.with_name("schema.sql").read_text()
+        return Node(file, SqliteMachine(file.with_suffix(".db"), schema=schema, apply=insert))
+    return Node(file, outbox=outbox if state == "commands" else None)
+
+
 if __name__ == "__main__":
     end_with_parent(int(sys.argv[1]))
-    asyncio.run(serve(sys.argv[2], Path(sys.argv[-1])))
+    asyncio.run(serve(node_of(sys.argv[2], Path(sys.argv[-1])), Path(sys.argv[-1])))
