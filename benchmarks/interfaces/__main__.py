@@ -9,7 +9,7 @@ node is a follower, and the other interfaces ask the leader. Each cell has a new
 A line for each cell gives the figures of one call. The caller's time includes its start only for the command line and
 the baseline, which is a bare interpreter, a copy of the backup, or VACUUM INTO for a machine. That of the embedded node
 includes its work as a follower. The table at the end has the processor time of caller and nodes together, and the
-caller's peak memory.
+caller's peak memory. The page's figures are those of Chromium, and include its work for Playwright.
 """
 
 import argparse
@@ -73,22 +73,25 @@ async def measure(state: State, feature: Feature, interface: str, repeats: int) 
     return Figures(*figures)
 
 
+def offering(feature: Feature, interfaces: list[str]) -> list[str]:
+    return [each for each in interfaces if hasattr(caller_of(each), feature.method)]
+
+
 async def measure_row(state: State, feature: Feature, options: argparse.Namespace) -> dict[str, Figures]:
-    offering = [each for each in options.interfaces if hasattr(caller_of(each), feature.method)]
-    return {each: await measure(state, feature, each, options.calls) for each in offering}
+    return {each: await measure(state, feature, each, options.calls) for each in offering(feature, options.interfaces)}
 
 
 async def run(size: int, options: argparse.Namespace) -> Table:
     print(f"\n{f'{size:,} commands or records':<38}   wall ms  caller ms  nodes ms  caller MB  node MB  x least")
+    wanted = {key: it for key, it in FEATURES.items() if key in options.features and offering(it, options.interfaces)}
     table = Table()
     for name in DEFINITIONS:
-        chosen = {key: each for key, each in FEATURES.items() if key in options.features and each.state == name}
-        if not chosen:
+        if not (chosen := {key: each for key, each in wanted.items() if each.state == name}):
             continue
         with tempfile.TemporaryDirectory(prefix="fencepost-bench-") as folder:
             async with filled(name, Path(folder), size, options.seed) as state:
                 for key, feature in chosen.items():
-                    row = await undisturbed(partial(measure_row, state, feature, options))
+                    row = table[key] = await undisturbed(partial(measure_row, state, feature, options))
                     for interface, cell in row.items():
                         print(
                             f"{feature.title_at(size):<29}{interface:<9}{cell.wall_s * 1e3:>10,.2f}"
@@ -96,7 +99,6 @@ async def run(size: int, options: argparse.Namespace) -> Table:
                             f"{cell.node_bytes / 1e6:>9.0f}{cell.processor_s / least_s(row):>9,.1f}",
                             flush=True,
                         )
-                    table |= {key: row} if row else {}
     return table
 
 
