@@ -70,7 +70,7 @@ MUTANTS = (
     _mutant(
         "more effects run at once than the resource takes",
         Dispatcher.pump,
-        " and self._running + others < concurrency:",
+        " and self._calls < concurrency:",
         ":",
     ),
     _mutant(
