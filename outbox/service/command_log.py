@@ -31,6 +31,8 @@ LINES_AT_ONCE = 1000
 """How many lines may be written in a burst before ``LINES_A_SECOND`` applies."""
 IDS_A_LINE = 128
 """Commands that were cancelled before any attempt count towards that limit too, and beyond it so many share a line."""
+GATHER_S = 0.05
+"""How long the line of a success waits for others. Written at once, it would delay the caller's next command."""
 REPORT_INTERVAL_NS = 10_000_000_000
 """How often the number of dropped lines is logged."""
 
@@ -55,6 +57,7 @@ class CommandLog(LoopObserver):
         self._loop = loop
         self._lines = lines
         self._waiting: deque[dict[str, Any]] = deque()
+        self._is_due = False
         self._allowed = float(LINES_AT_ONCE)
         self._allowed_at = loop.now()
         self._replayed_to = loop.raft.commit_index
@@ -96,16 +99,24 @@ class CommandLog(LoopObserver):
         if traceback and _needs_a_person(line):
             line["exception"] = traceback
         self._waiting.append(line)
-        if len(self._waiting) == 1:
-            # Write the lines later, so that this turn's replies are sent first.
+        # Write the lines later, so that this turn's replies are sent first.
+        if command.state is not CommandState.SUCCEEDED:
+            self._write_soon()
+        elif len(self._waiting) == 1:
+            self._loop.event_loop.call_later(GATHER_S, self._loop.guarded(self._write_soon))
+
+    def _write_soon(self) -> None:
+        if not self._is_due:
+            self._is_due = True
             self._loop.soon(self._write)
 
     def _write(self) -> None:
+        self._is_due = False
         # A cancellation of many commands adds hundreds of lines in each turn, and none of them may be dropped.
         for _ in range(min(max(LINES_A_TURN, len(self._waiting) // 32), len(self._waiting))):
             _write(self._waiting.popleft())
         if self._waiting:
-            self._loop.soon(self._write)
+            self._write_soon()
 
     def _report_skipped(self, now: int) -> None:
         if self._left_out and now - self._reported_at >= REPORT_INTERVAL_NS:
