@@ -119,6 +119,7 @@ stack: $(VENV)/dev.stamp
 # These are the commands behind docs/performance.md, in its order.
 bench: $(VENV)/dev.stamp
 	$(PY) -m benchmarks.compare --seconds 2 $(ARGS)
+	$(PY) -m benchmarks.interfaces
 	$(PY) -m benchmarks.embedded
 	$(PY) -m benchmarks.bulk --rounds 5
 	$(PY) -m benchmarks.failover

@@ -167,7 +167,8 @@ class OutboxResources:
         if hasattr(connect, "cursor") or not callable(connect):
             raise ConfigurationError(f"resource {name!r}: connect must be a function that returns a connection")
         if "sqlalchemy.orm" in sys.modules:
-            require_parts("sqlalchemy.orm.session", "_connections", otherwise=_HANDLERS_FAIL)
+            require_parts("sqlalchemy.orm.session", "_connections", "Session._is_clean", otherwise=_HANDLERS_FAIL)
+        require_parts("sqlalchemy.engine.base", "Connection._has_events", otherwise="a handler could commit by itself")
         require_parts("psycopg.connection", "lock", otherwise=_HANDLERS_FAIL)
         require_parts("psycopg.errors", "error_from_result", otherwise=_HANDLERS_FAIL)
         with self._changing():

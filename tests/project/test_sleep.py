@@ -19,6 +19,7 @@ ALLOWED: dict[str, str] = {
     "tests/servers/http_api_program.py::act": "polls for the file with which a test releases a held request",
     "tests/embedded/test_backup.py::snapshot": "a state machine that blocks its node is what is tested",
     "tests/embedded/test_members.py::main": "on virtual time, until a leader gives up on a removed node",
+    "tests/transport/peers/test_timeouts.py::main": "on virtual time: the length of a silence is what is tested",
     "tests/machines/test_machine_faults.py::run": "on virtual time, until a pause of the node is over",
     "tests/machines/disk/support.py::pass_time": "on virtual time, which it checks",
     "tests/outbox/dispatch/test_isolation.py::slowly": "the same, for some commands, on virtual time",

@@ -45,6 +45,8 @@ class Loop:
         self.at = 5 * S
         self.raft = SimpleNamespace(role=Role.LEADER if leads else Role.FOLLOWER, commit_index=0)
         self.later: list[Callable[[], None]] = []
+        self.event_loop = SimpleNamespace(call_later=lambda _, callback: self.soon(callback))
+        self.guarded = lambda callback: callback
 
     def now(self) -> int:
         return self.at
@@ -124,6 +126,8 @@ def test_many_log_lines_are_spread_over_loop_iterations_and_flushed_on_stop() ->
     log = CommandLog(loop, Lines.ALL)
     with capture_logs() as logs:
         log.commands_changed(changes_of([END], [[ended(number) for number in range(200)]]))
+        loop.turn()
+        assert events(logs) == []  # Successes wait for a timer first.
         loop.turn()
         assert 0 < len(events(logs)) < 200
         log.stopped()

@@ -7,47 +7,14 @@ import pytest
 from fencepost.base.errors import StorageCorrupt
 from fencepost.base.token import FencingToken
 from fencepost.outbox.state import archive, lifecycle
-from fencepost.outbox.state.codec import Command, Dispatch, Outcome, Retention, Tick
+from fencepost.outbox.state.codec import Command, Outcome, Retention, Tick
 from fencepost.outbox.state.invariants import check
 from fencepost.outbox.state.listing import Filter, records_at, scan
 from fencepost.outbox.state.machine import OutboxMachine, SubmitResult
 from fencepost.raft.core.contents import Contents
 
-from .archive_helpers import finish, write
+from .archive_helpers import MINUTE_NS, BusyWalk, compact_machine, finish, write
 from .steps import view
-from .walk_helpers import RESOURCES, Walk
-
-MINUTE_NS = 60 * 10**9
-
-
-class BusyWalk(Walk):
-    """A random log that also has batches that succeed at once, ids with timestamps, and commands past retention."""
-
-    def made(self):
-        chance, drawn = self.random, self.random.random()
-        resource, token = chance.choice(RESOURCES[:2]), FencingToken(1, self.term)
-        pending = list(self.machine.pending.get(resource, {}).values())
-        chance.shuffle(pending)
-        if drawn < 0.55:
-            digits = f"{max(self.time_ns // 10**6 + chance.randint(-600_000, 400_000), 0):012x}"
-            name = f"{digits[:8]}-{digits[8:]}-7000-8000-{self.index:012x}"
-            name = chance.choice([name, name.upper(), f"id{self.index}"])
-            return Command(name, resource, chance.choice("aab"), chance.choice(["", "l"]), b"%d" % self.index)
-        if drawn < 0.67:
-            return Dispatch(resource, token, [(each.index, each.attempt + 1) for each in pending[1:]])
-        if drawn < 0.79:
-            rows = [(each.index, each.attempt, 0, b"r%d" % each.index, "", 0) for each in pending if each.attempt]
-            return Outcome(resource, token, rows)
-        if drawn < 0.8:
-            return Retention(*chance.choice([(0, 0), (30 * MINUTE_NS, 0), (0, 25)]))
-        self.time_ns += MINUTE_NS
-        return super().made()
-
-
-def compact_machine():
-    machine = OutboxMachine()
-    machine.level_raised(2, 0)
-    return machine
 
 
 def restored(chunks):

@@ -13,9 +13,8 @@ from fencepost.outbox.state.listing import scan
 from fencepost.outbox.state.record import TERMINAL
 from fencepost.raft.core.level import FLOOR_LEVEL
 
-from .archive_helpers import finish
+from .archive_helpers import BusyWalk, compact_machine, finish
 from .ended_helpers import restored
-from .test_archive import BusyWalk, compact_machine
 
 LANES = ["", "a", "ab", "é", "\x00", *(f"lane-{number}" for number in range(20))]
 ERRORS = ["HTTP 404", "Straße gesperrt", "STRASSE", "300 \u212a", "timeout"]
