@@ -53,14 +53,14 @@ class ManyCalls:
             check_each()
             return
 
-        def applied(_: Decision | None, error: BaseException | None) -> None:
+        def applied(decided: Decision | None, error: BaseException | None) -> None:
             if isinstance(error, OutcomeUnknown):
                 errors = [Undecided.of(each, unknown_whether(each, "cancelled")) for each in request.ids]
                 reply(Decisions([], errors), None)
-            elif error:
+            elif decided is None:
                 reply(None, error)
             elif all(each.state is CommandState.CANCELLED for each in commands):
-                reply(Decisions([decision_of(each, "cancelled") for each in commands], []), None)
+                reply(Decisions([decision_of(each, "cancelled", decided.entry_index) for each in commands], []), None)
             else:  # An earlier entry has started one of them. Cancelling again changes nothing, and gives the answers.
                 check_each()
 
@@ -68,7 +68,7 @@ class ManyCalls:
             tenure.prepare_to_cancel(command)
         first = CancelCommand(request.ids[0], timeout_s=request.timeout_s)
         call = SingleCall(loop, first, contained(reply, applied), "cancelled")
-        call.propose(commands[0], entry, lambda *_: decision_of(commands[0], "cancelled"))
+        call.propose(commands[0], entry, lambda _, index: decision_of(commands[0], "cancelled", index))
 
     @serves(RetryMany)
     def retry(self, request: RetryMany, reply: Reply[Decisions]) -> None:

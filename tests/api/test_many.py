@@ -191,7 +191,8 @@ def test_untouched_commands_are_cancelled_by_one_entry():
         reply = world.reply(leader := world.leader(), "command.cancel_many", ids=names, note="wrong file")
         assert answers(reply) == dict.fromkeys(names, "cancelled")
         assert {(each["definite"], each["error"]) for each in reply["decisions"]} == {(True, "wrong file")}
-        assert len({leader.machine.commands[name].rows[-1].index for name in names}) == 1
+        [index] = {leader.machine.commands[name].rows[-1].index for name in names}
+        assert {each.get("entry_index") for each in reply["decisions"]} == {index}
 
 
 def test_a_command_whose_dispatch_is_just_ahead_of_its_cancellation_is_not_called_cancelled():
