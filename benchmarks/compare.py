@@ -1,6 +1,6 @@
 """Plain proposals and outbox submissions of fencepost beside puts of etcd, in one run.
 
-    python -m benchmarks.compare [--rounds 3] [--seconds 3] [--submitters 1,64,256,1000] [--beside CHECKOUT]
+    python -m benchmarks.compare [--rounds 3] [--seconds 3] [--submitters 1,64,256,1000] [--json FILE]
 
 Three real processes of each system on loopback, both syncing every write, both driven by one load
 process over the leader's address. Each measurement gets a new cluster and a quiet machine, and ends by
@@ -13,7 +13,6 @@ of the two counts. Nothing here fails by a figure: it prints what it measured.
 import argparse
 import asyncio
 import json
-import os
 import sqlite3
 import statistics
 import subprocess
@@ -25,7 +24,6 @@ from pathlib import Path
 from typing import Any
 
 from benchmarks import etcd
-from benchmarks.embedded import BESIDE_HELP, checkout
 from benchmarks.etcd import Figures
 from benchmarks.rounds import alternate, machine
 from fencepost.jepsen.rigs.nodes import LocalCluster
@@ -40,45 +38,27 @@ schema = "CREATE TABLE IF NOT EXISTS entries(account TEXT NOT NULL, cents INTEGE
 [resources.ledger.effects.credit]
 sql = "INSERT INTO entries(account, cents) VALUES (:account, :cents)"
 """
-KEYED = """
-[resources.ledger]
-kind = "python"
-guarantee = "keyed"
-effects.credit.handler = "idle_handler:credit"
-"""
 MODES = {
     "log": "plain proposal, committed",
     "tls": "plain proposal, committed, with TLS",
     "outbox": "outbox submission, committed",
     "done": "outbox submission, outcome committed",
-    "keyed": "the same, with an idle keyed handler",
 }
 
 
-async def measure_fencepost(mode: str, submitters: int, seconds: float, other: Path | None = None) -> Figures:
-    """With ``other``, the nodes and the load process are those of that checkout."""
-    tls, is_keyed, mode = mode == "tls", mode == "keyed", {"tls": "log", "keyed": "done"}.get(mode, mode)
+async def measure_fencepost(mode: str, submitters: int, seconds: float) -> Figures:
+    tls, mode = mode == "tls", mode.replace("tls", "log")
     with tempfile.TemporaryDirectory(prefix="fencepost-bench-") as directory:
         acknowledged = Path(directory, "acknowledged")
-        Path(directory, "idle_handler.py").write_text("async def credit(context, payload): pass")
-        options: dict[str, Any] = {"definitions": KEYED if is_keyed else LEDGER, "tls": tls}
-        if other:  # Another version has other private names, and starts at the highest level that it knows.
-            options |= {"command": (sys.executable, "-P", "-m", "fencepost"), "initial_level": 0}
-        async with LocalCluster(Path(directory, "cluster"), **options) as cluster:
-            source = other / "src" if other else cluster.environment["PYTHONPATH"]
-            cluster.environment["PYTHONPATH"] = f"{source}{os.pathsep}{directory}"
+        async with LocalCluster(Path(directory, "cluster"), definitions=LEDGER, tls=tls) as cluster:
             cluster.start()
             await cluster.ready()
             command = [sys.executable, "-m", "benchmarks.load", mode, str(submitters), str(seconds), str(VALUE_BYTES)]
             command += [*cluster.endpoints.values(), "--acknowledged", str(acknowledged)]
             command += ["--tls", str(cluster.folder / "tls")] if tls else []
-            load = partial(subprocess.check_output, command, timeout=300, env=cluster.environment, cwd=other)
-            figures = json.loads(await asyncio.to_thread(load))
+            figures = json.loads(await asyncio.to_thread(subprocess.check_output, command, timeout=300))
             names = acknowledged.read_text().split()
-            if mode == "log":
-                await count_entries(cluster, names)
-            else:
-                await (count_successes if is_keyed else count_rows)(cluster, len(names))
+            await (count_entries(cluster, names) if mode == "log" else count_rows(cluster, len(names)))
     return Figures(*(figures[name] for name in Figures._fields))
 
 
@@ -86,11 +66,6 @@ async def count_entries(cluster: LocalCluster, indexes: list[str]) -> None:
     if len(set(indexes)) != len(indexes):
         raise RuntimeError("two proposals were acknowledged with the same index")
     await cluster.caught_up(max(map(int, indexes)))
-
-
-async def count_successes(cluster: LocalCluster, commands: int) -> None:
-    if (found := (await cluster.ready())["resources"]["ledger"]["states"]["succeeded"]) != commands:
-        raise RuntimeError(f"{commands} commands were acknowledged, and {found} have succeeded")
 
 
 async def count_rows(cluster: LocalCluster, commands: int) -> None:
@@ -117,8 +92,6 @@ async def run(arguments: argparse.Namespace) -> dict[str, Any]:
     rows = []
     for count in map(int, arguments.submitters.split(",")):
         contenders = {mode: partial(measure_fencepost, mode, count, arguments.seconds) for mode in arguments.modes}
-        for mode in arguments.modes if arguments.beside else ():
-            contenders[f"{mode} in {arguments.beside.name}"] = partial(contenders[mode], arguments.beside)
         if not etcd.missing():
             contenders["etcd"] = partial(measure_etcd, count, arguments.seconds)
         samples = await alternate(contenders, arguments.rounds)
@@ -128,7 +101,7 @@ async def run(arguments: argparse.Namespace) -> dict[str, Any]:
             rates = [figures.rate for figures in samples[what]]
             rows.append({"submitters": count, "what": what, **median._asdict(), "ratio_to_etcd": ratio, "rates": rates})
             print(
-                f"{count:>11}  {MODES.get(what, what):<38} {median.rate:>10,.0f} {median.p50_ms:>8.2f} "
+                f"{count:>11}  {MODES.get(what, 'etcd put (h2load)'):<38} {median.rate:>10,.0f} {median.p50_ms:>8.2f} "
                 f"{median.p99_ms:>8.2f} {'-' if ratio is None else f'{ratio:.2f}':>7}",
                 flush=True,
             )
@@ -159,7 +132,6 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, default=3.0, help="of each measurement")
     parser.add_argument("--submitters", default="1,64,256,1000", help="how many are outstanding, comma-separated")
     parser.add_argument("--modes", nargs="+", choices=MODES, default=list(MODES))
-    parser.add_argument("--beside", type=checkout, metavar="CHECKOUT", help=BESIDE_HELP)
     parser.add_argument("--json", type=Path, help="write the figures to this file as well")
     parser.add_argument("--plot", type=Path, help="draw latency against rate into this SVG or PNG file")
     arguments = parser.parse_args()

@@ -21,13 +21,19 @@ def test_the_comparison_measures_both_systems_in_one_run(tmp_path: Path) -> None
     text = run("benchmarks.compare", "--rounds", "1", "--seconds", "0.3", "--submitters", "1,16", "--json", str(report))
     rows = json.loads(report.read_text())["rows"]
     # CI installs etcd and h2load. If they are missing, the benchmark says how to install them.
-    systems = {"log", "tls", "outbox", "done", "keyed", "etcd"}
+    systems = {"log", "tls", "outbox", "done", "etcd"}
     assert {row["what"] for row in rows if row["submitters"] == 16} == systems, (
         "apt-get install etcd-server nghttp2-client"
     )
     assert all(row["rate"] > 0 and 0 < row["p50_ms"] <= row["p99_ms"] for row in rows)
     assert all(row["ratio_to_etcd"] == 1.0 for row in rows if row["what"] == "etcd")
     assert "x etcd" in text
+
+
+def test_a_lone_command_is_timed_beside_another_version() -> None:
+    text = run("benchmarks.lone", "--rounds", "1", "--seconds", "0.1", "--beside", ".")
+    assert [line.split(":")[0] for line in text.splitlines()[1::2]] == ["fenced", "keyed"]
+    assert text.count("times the other version's") == 2
 
 
 @pytest.mark.servers
