@@ -132,6 +132,7 @@ bench: $(VENV)/dev.stamp
 	$(PY) -m benchmarks.scheduled --seconds 40
 	$(PY) -m benchmarks.bulk_results --rounds 9
 	$(PY) -m benchmarks.cancel --rounds 5
+	$(PY) -m benchmarks.lone
 	$(PY) -m benchmarks.log --rounds 3
 	$(PY) -m benchmarks.store --rounds 3 --seconds 1.5
 	$(PY) -m benchmarks.store --costs --rounds 3 --seconds 1.5
