@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from fencepost.outbox.dispatch.policy import OnDead
 from fencepost.outbox.handlers import Retryable
 from fencepost.outbox.requests import SubmitRequest, Wait
 from fencepost.outbox.resource import Guarantee
@@ -144,3 +145,34 @@ def test_submission_that_is_applied_before_its_dispatch_runs_once():
         assert world.answer(request).state == "succeeded"
         assert calls == [1]
         assert leader.raft.log.last_index == leader.record("a").index + 2
+
+
+def test_running_calls_leave_none_free():
+    with World(keyed(concurrency=2)) as world:
+        leader = hold(world, "before")
+        for name in "abc":
+            world.advance(0.1)
+            world.done(leader, name, wait=Wait.COMMITTED)
+        assert [leader.record(name).attempt for name in "abc"] == [1, 1, 0]
+
+
+def test_two_commands_of_one_lane_in_one_write_do_not_run_side_by_side():
+    with World(keyed()) as world:
+        leader = hold(world, "before")
+        world.advance(0.1)
+        world.submit(leader, "a", "b", lane="one")
+        world.advance(0.1)
+        assert [leader.record(name).attempt for name in "ab"] == [1, 0]
+
+
+def test_redrive_in_the_same_write_goes_first_in_its_lane():
+    policy, dispatch = replace(POLICY, max_attempts=1), replace(DISPATCH, on_dead=OnDead.CONTINUE)
+    with World(keyed(effects=script({"x": [Retryable("down")]}), policy=policy, dispatch=dispatch)) as world:
+        leader = idle_leader(world)
+        assert world.done(leader, "x", lane="one")[0].state == "dead"
+        world.advance(0.1)
+        world.call(leader, "command.redrive", id="x")
+        world.done(leader, "a", lane="one")
+        assert leader.record("a").index == leader.record("x").lane_position + 1
+        world.settle()
+        assert leader.record("x").history[-1].index < leader.record("a").history[1].index
