@@ -20,11 +20,15 @@ LOAD_PAUSE_S = 0.05
 
 
 async def follow(
-    loop: RaftLoop, watch: Watch, connection: LocalConnection, staging: Staging | None, start: int
+    loop: RaftLoop,
+    watch: Watch,
+    connection: LocalConnection,
+    machine: ProposalApplier[Any, Any] | None,
+    staging: Staging | None,
+    start: int,
 ) -> AsyncGenerator[LogEntry[Any]]:
     """Yield the applied commands from index ``start`` until the node stops. See :meth:`Node.entries`."""
     applier, at = loop.applier, max(start, 1)
-    machine = staging.applier if staging else None
     while not watch.ended:
         if _loads(loop, staging):  # Until a load or replay ends, the machine cannot tell which entries took effect.
             await watch.leadership_changed(within_s=LOAD_PAUSE_S)

@@ -493,7 +493,8 @@ class Node[C, R]:
         """
         running = self._running
         server = running.server
-        applied = follow(server.loop, running.watch, running.connection, server.staging, start)
+        machine = server.staging.applier if server.staging else None
+        applied = follow(server.loop, running.watch, running.connection, machine, server.staging, start)
         async with aclosing(applied):
             async for entry in applied:
                 yield entry

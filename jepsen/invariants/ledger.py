@@ -61,6 +61,8 @@ class Ledger:
         """
         self.endings_kept_to = 0
         """After a restore: the backup or the source holds every ending up to this index of the lost log."""
+        self.right_log: Ledger | None = None
+        """If this cluster runs on the wrong disks: the log that it lacks, whose endings the source has kept."""
         self.failed_before: set[str] = set()
         """After a restore: the ids of the commands that had failed or become dead letters in the lost log."""
         self.nodes: dict[str, ObservedNode] = {}
@@ -144,6 +146,7 @@ class Ledger:
         were lost.
         """
         ledger = Ledger(self.world, self.incarnation + 1)
+        ledger.right_log = self.right_log
         ledger.forced_index = kept_index + 1 if forced else 0
         ledger.redriven, ledger.moved = set(self.redriven), set(self.redriven)
         ledger.put_back_at = {name: index for name, index in self.put_back_at.items() if index <= kept_index}

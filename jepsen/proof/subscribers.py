@@ -37,7 +37,7 @@ class _Subscriber:
         connection = LocalConnection(node.service, node.process.loop)
         while not watch.ended:
             try:
-                async for entry in follow(node.loop, watch, connection, node.staging, self.after + 1):
+                async for entry in follow(node.loop, watch, connection, machine, node.staging, self.after + 1):
                     if (entry.index, entry.command) != self.expected():
                         raise PropertyViolated(APPLIED_ONLY, f"{node} yields {entry}, and applied {self.expected()}")
                     self.after = entry.index

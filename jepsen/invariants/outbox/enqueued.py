@@ -108,7 +108,8 @@ class ExactCommands(_Replaying):
         """A new command may begin ended only if the lost log had that ending, or another command under its id."""
         if made is None or made.state not in TERMINAL or self.ledger is self._first:
             return CommandState.COMMITTED
-        if (lost := self._first.reference.at_end().machine.commands.get(made.operation_id)) is None:
+        logs = (each.reference.at_end().machine for each in (self._first, self._first.right_log) if each)
+        if (lost := next(filter(None, (each.commands.get(made.operation_id) for each in logs)), None)) is None:
             return CommandState.COMMITTED
         if _content(lost) != _content(made):
             return CommandState.DEAD

@@ -58,7 +58,7 @@ def _wrong_disks(stage: Stage, database: Database, older: bool, due_s: int) -> N
         wrong = Stage(second)
         own, lacking = wrong.properties.ledger, ledger.successor(copied_at, ledger.term_at(copied_at), forced=True)
         own.unknowable, own.failed_before, own.redriven = lacking.unknowable, lacking.failed_before, lacking.redriven
-        own.moved, own.put_back_at = lacking.moved, lacking.put_back_at
+        own.moved, own.put_back_at, own.right_log = lacking.moved, lacking.put_back_at, ledger
         _require_report(wrong, second.database, must_halt)
         if must_halt:  # Otherwise the other log was free to take rows, and the right disks would lack those.
             database.load(second.database.backup())
