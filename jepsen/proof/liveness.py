@@ -222,9 +222,10 @@ class Liveness:
             policy = self._world.resources[resource].spec.dispatch if resource in self._world.resources else None
             blocks = policy is not None and policy.on_dead is OnDead.BLOCK
             dead = leader.machine.dead.get(resource, {}).values()
-            doubtful = {letter.lane for letter in dead if blocks and letter.lane}
+            doubtful, letters = set[str](), [letter for letter in dead if blocks]
             for operation in pending.values():
-                if operation.state is CommandState.IN_DOUBT:
+                ahead = (each for each in letters if each.lane_position < operation.lane_position)
+                if operation.state is CommandState.IN_DOUBT or any(each.lane == operation.lane != "" for each in ahead):
                     doubtful.add(operation.lane)
                 elif operation.state not in TERMINAL and (not operation.lane or operation.lane not in doubtful):
                     return f"{operation.operation_id} of {resource} is {operation.state.value}"

@@ -122,9 +122,9 @@ class SimNode(WiredNode):
         super().__init__(ports, settings)
         if isinstance(model, Application):
             model.to_outbox = self.machine.take
-        if world.database:
-            relays = SimRuntime(process.loop, process.thread(unwinds=True))
-            self.sources._runtime = relays  # type: ignore[assignment]  # In place of a real thread.
+        # A release uses this thread even without a source, and with a real one a seed would not repeat its run.
+        relays = SimRuntime(process.loop, process.thread(unwinds=True))
+        self.sources._runtime = relays  # type: ignore[assignment]  # In place of a real thread.
         self.recovered_index = self.raft.log.last_index
 
     def _make_runner(self, name: str) -> SimRunner:
