@@ -64,3 +64,18 @@ def test_a_release_waits_for_no_real_thread(monkeypatch) -> None:
         shop.recover(shop.incarnation + 1)
         shop.work()
         assert (started, shop.releaser.is_done) == ([], True)
+
+
+def test_the_relays_need_no_real_thread_even_without_a_source(monkeypatch) -> None:
+    """A release runs its checks there."""
+    started, ended = [], []
+    monkeypatch.setattr("threading.Thread.start", lambda thread: started.append(thread.name))
+
+    async def check() -> str:
+        return "checked"
+
+    with running_world() as world:
+        leader = world.leader()
+        leader.process.loop.call_soon(lambda: leader.sources.runtime.run(check, lambda *each: ended.append(each)))
+        world.run_for(SECOND)
+    assert (started, ended) == ([], [("checked", None)])
