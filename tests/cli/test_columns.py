@@ -160,6 +160,7 @@ def test_error_values_are_told_from_other_text():
     assert not any(map(is_error_value, ("#", "#12", "#1!", "#FFAA00", "#NEW", "#hello!", "N/A", "12:50", "Err:1")))
 
 
+@pytest.mark.slow
 @given(st.dictionaries(st.text(min_size=1), st.text()))
 def test_the_payload_of_a_row_has_the_bytes_that_earlier_releases_sent(cells):
     row = parse_row("r", "e", FieldCheck(Fields("id"), print), 2, cells | {"id": "1"})

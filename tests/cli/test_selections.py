@@ -90,6 +90,7 @@ def test_scheduled_commands_are_cancelled_last(fresh):
     assert [each["ids"] for each in fresh.tap.sent("command.cancel_many")] == [["a2"], ["a1"]]
 
 
+@pytest.mark.slow
 def test_a_cancellation_that_has_begun_says_that_the_cluster_finishes_it(fresh):
     fresh.add("committed", "a1", "a2")
     fresh.tap.refused["command.cancel_many"] = Busy("too much")
