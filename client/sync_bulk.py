@@ -71,7 +71,7 @@ def submit_blocking[C: Command](
             handover.add(command)
             pending += 1
             yield from drain(max(window, 1) - 1)
-    except Exception:
+    except Exception:  # The commands that were sent may take effect, so the caller gets their results first.
         yield from drain(0)
         raise
     else:

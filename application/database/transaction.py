@@ -123,7 +123,7 @@ class Transaction:
         """SQLAlchemy's adapter of asyncpg would send BEGIN only with its own first statement, after our script."""
         adapter = cast("AsyncAdapt_asyncpg_connection", self._database.driver)
         try:
-            await adapter._start_transaction()  # type: ignore[no-untyped-call]
+            await adapter._start_transaction()  # type: ignore[no-untyped-call]  # SQLAlchemy does not annotate it.
         except Exception:  # Use a statement, so that SQLAlchemy notices a broken connection.
             await self.run(LedgerSteps.one_by_one, ["SELECT 1"])
 
