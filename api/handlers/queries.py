@@ -51,7 +51,7 @@ from ..method import serves
 
 LIST_BYTES_MAX = 1 << 20
 """A page ends once its results and errors reach this size, so that it fits in a frame."""
-LIST_SCAN_MAX = 20_000
+LIST_SCAN_MAX = 50_000
 """A page ends once its search has taken about this many microseconds, and ``next_after`` says where to go on."""
 _FILTERS = ("resource", "effect", "lane", "prefix", "search", "error", "since_ns", "until_ns", "scheduled")
 

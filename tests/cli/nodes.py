@@ -213,8 +213,12 @@ class Cluster:
 
     def ids(self, **filters: str) -> list[str]:
         """The commands that this test committed, in log order."""
-        page = self.call("command.list", limit=1000, after_index=self._began_at, **filters)
-        return [row["id"] for row in page["commands"]]
+        found, after = list[str](), self._began_at
+        while True:
+            page = self.call("command.list", limit=1000, after_index=after, **filters)
+            found += [row["id"] for row in page["commands"]]
+            if not (after := page["next_after"]):
+                return found
 
     def add(self, state: str, *ids: str, payload: Any = None) -> None:
         """Submit commands and wait until they are in ``state``. The lane of each is the first letter of its id."""
