@@ -35,7 +35,7 @@ from ..base.values import suggested
 from ..outbox.requests import Wait
 from ..outbox.state.command_state import CommandState
 from .calls import RetryingCall, call_each
-from .command import id_text
+from .command import WaitName, id_text, wait_of
 from .listing import Listing
 from .loops import Engines
 from .requests import no_endpoint
@@ -84,7 +84,7 @@ class AdminClient:
             await asyncio.sleep(_POLL_MAX_S)
 
     async def get(
-        self, operation_id: str | UUID, *, wait: Wait | bool = False, timeout_s: Duration | None = None
+        self, operation_id: str | UUID, *, wait: Wait | WaitName | bool = False, timeout_s: Duration | None = None
     ) -> CommandDetail:
         """A command's current state, with its history. With ``wait`` (True or ``Wait.DONE``), return only once it has
         ended or is in doubt.
@@ -95,7 +95,7 @@ class AdminClient:
         query, limit_s, polls = GetCommand(id_text(operation_id)), self._limit_s(timeout_s), 0
         deadline = asyncio.get_running_loop().time() + limit_s
         command = await self.ask(query, timeout_s=limit_s)
-        if wait is not True and wait != Wait.DONE:
+        if not wait or wait_of(wait) is not Wait.DONE:
             return command
         with suppress(TimeoutError):
             async with asyncio.timeout_at(deadline):

@@ -20,7 +20,7 @@ from ..transport.backoff import SystemRandomness
 from ..transport.tls.credentials import Credentials
 from .admin import AdminClient
 from .bulk import submit_window
-from .command import check_id, checked_proposal, converted
+from .command import WaitName, check_id, checked_proposal, converted, wait_of
 from .engine import Engine
 from .link import ClientOptions
 from .loops import Engines
@@ -132,8 +132,10 @@ class Client(AdminClient):
         """The number and duration of the failovers that this client has seen."""
         return self._engines.latest.reroutes
 
-    async def submit(self, command: Command, *, wait: Wait = Wait.DONE, timeout_s: Duration | None = None) -> Answer:
-        """Submit a command and wait until it reaches the stage given by ``wait``.
+    async def submit(
+        self, command: Command, *, wait: Wait | WaitName = Wait.DONE, timeout_s: Duration | None = None
+    ) -> Answer:
+        """Submit a command and wait until it reaches the stage given by ``wait``, such as ``"committed"``.
 
         The id may be a ``UUID``. The payload may be a dict, list or dataclass, which is sent as canonical JSON. Retries
         reuse the operation id, so the cluster deduplicates them. A command that was executed and failed does not raise:
@@ -148,7 +150,7 @@ class Client(AdminClient):
         """
         return await self._start(command, wait, timeout_s)
 
-    def _start(self, command: Command, wait: Wait, timeout_s: Duration | None) -> asyncio.Future[Answer]:
+    def _start(self, command: Command, wait: Wait | WaitName, timeout_s: Duration | None) -> asyncio.Future[Answer]:
         if type(command.operation_id) is not str or type(command.payload) is not bytes:
             command = converted(command)
         check_command(command)
@@ -156,13 +158,13 @@ class Client(AdminClient):
             command = with_trace(command, trace)
         limit_s = self._timeout_s if timeout_s is None else seconds(timeout_s)
         lane = (command.resource, command.lane) if command.lane else None
-        return self._engines.current().start(int(wait), encode(command), command.operation_id, limit_s, lane)
+        return self._engines.current().start(int(wait_of(wait)), encode(command), command.operation_id, limit_s, lane)
 
     def submit_many[C: Command](
         self,
         commands: Iterable[C] | AsyncIterable[C],
         *,
-        wait: Wait = Wait.DONE,
+        wait: Wait | WaitName = Wait.DONE,
         window: int = 256,
         timeout_s: Duration | None = None,
     ) -> AsyncIterator[tuple[C, Answer | FencepostError]]:

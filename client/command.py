@@ -3,7 +3,7 @@
 import time
 from collections.abc import Mapping
 from datetime import datetime, timedelta
-from typing import Self
+from typing import Literal, Self
 from uuid import UUID
 
 from ..base import values
@@ -11,8 +11,11 @@ from ..base.errors import CommandInvalid
 from ..base.metadata import CarriesMetadata
 from ..base.names import check_name
 from ..base.times import moment_ns
+from ..outbox.requests import Wait
 from ..outbox.state import codec
 from ..outbox.state.on_end import FOLLOW_UP_PREFIX
+
+type WaitName = Literal["accepted", "committed", "done"]
 
 
 class Command(CarriesMetadata, codec.Command):
@@ -43,6 +46,12 @@ class Command(CarriesMetadata, codec.Command):
         deadline: datetime | timedelta | None = None,
         metadata: Mapping[str, str] | None = None,
     ) -> Self:
+        # JSON text would pass as a lane, and the command would run without its payload.
+        if not isinstance(lane, str) or (lane.startswith('{"') and payload == b"{}"):
+            raise CommandInvalid(
+                f"the fourth argument of Command is the name of its lane, not {_described(lane)}",
+                next_step='pass a payload as payload=..., and a lane as a string such as "customer-7"',
+            )
         if not_before is not None or deadline is not None:
             if (not_before is not None and not_before_ns) or (deadline is not None and deadline_ns):
                 raise CommandInvalid("a time is given twice", next_step="leave out the argument that ends in _ns")
@@ -53,6 +62,22 @@ class Command(CarriesMetadata, codec.Command):
         if metadata is not None:
             command.metadata = metadata
         return command
+
+
+def _described(lane: object) -> str:
+    return "JSON text" if isinstance(lane, str) else f"a value of type {type(lane).__name__}"
+
+
+def wait_of(wait: Wait | WaitName | bool) -> Wait:
+    """The stage that a caller means. Raises :class:`CommandInvalid` for anything else."""
+    if type(wait) is Wait:
+        return wait
+    if isinstance(wait, bool):  # As numbers, True would not wait for the result, and False not even for the commit.
+        return Wait.DONE if wait else Wait.COMMITTED
+    try:
+        return Wait[wait.upper()] if isinstance(wait, str) else Wait(wait)
+    except KeyError, ValueError:
+        raise CommandInvalid(f'wait is "accepted", "committed" or "done", not {wait!r}') from None
 
 
 def id_text(operation_id: object) -> str:

@@ -19,7 +19,7 @@ from ..base.times import Duration
 from ..outbox.requests import Answer, Wait
 from ..transport.tls.credentials import Credentials
 from .api import TTL_S, Client
-from .command import Command
+from .command import Command, WaitName
 from .listing import Listing
 from .requests import closed_error
 from .sync_bulk import submit_blocking
@@ -160,7 +160,7 @@ class SyncClient:
         self,
         commands: Iterable[C],
         *,
-        wait: Wait = Wait.DONE,
+        wait: Wait | WaitName = Wait.DONE,
         window: int = 256,
         timeout_s: Duration | None = None,
     ) -> Iterator[tuple[C, Answer | FencepostError]]:

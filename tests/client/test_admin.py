@@ -61,11 +61,34 @@ async def test_an_answer_has_a_typed_state_and_a_decoded_value(client, suffix):
     assert (accepted.state, accepted.value) == ("accepted", None)
 
 
+async def test_wait_takes_the_words_of_the_command_line_and_booleans(client, suffix):
+    async def state(wait):
+        command = Command(f"{wait}-{suffix}", "ledger", "credit", payload={"cents": 1})
+        return (await client.submit(command, wait=wait)).state
+
+    found = [await state(wait) for wait in ("done", "DONE", True, "committed", False, "accepted")]
+    assert found == ["succeeded"] * 3 + ["committed"] * 2 + ["accepted"]
+    for wrong in ("finished", 3, None):
+        with pytest.raises(CommandInvalid, match='wait is "accepted", "committed" or "done"'):
+            await state(wrong)
+        with pytest.raises(fencepost.NotFound):
+            await client.get(f"{wrong}-{suffix}")
+
+
+@pytest.mark.parametrize("payload", [{"cents": 1}, [1], b'{"cents":1}', '{"cents": 1}', 7, None])
+def test_a_payload_in_place_of_the_lane_is_explained(payload):
+    with pytest.raises(CommandInvalid, match="fourth argument of Command is the name of its lane") as refusal:
+        Command("a", "ledger", "credit", payload)
+    assert "payload=" in refusal.value.next_step
+    assert Command("a", "ledger", "credit", '{"tenant": 1}', {"cents": 1}).lane == '{"tenant": 1}'
+
+
 async def test_get_waits_until_the_command_ends(cluster, client, suffix):
     cluster.add("dispatched", f"waited-{suffix}")
     assert (await client.get(f"waited-{suffix}")).state is CommandState.DISPATCHED
-    with pytest.raises(fencepost.OutcomeUnknown, match="last seen as dispatched"):
-        await client.get(f"waited-{suffix}", wait=True, timeout_s=1)
+    for wait in (True, "done"):
+        with pytest.raises(fencepost.OutcomeUnknown, match="last seen as dispatched"):
+            await client.get(f"waited-{suffix}", wait=wait, timeout_s=1)
     cluster.begin_test()
     waiting = asyncio.create_task(client.get(f"waited-{suffix}", wait=Wait.DONE))
     await asyncio.to_thread(cluster.until, lambda: len(cluster.tap.sent("command.get")) > 1, "it has asked again")

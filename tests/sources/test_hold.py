@@ -14,7 +14,7 @@ import pytest
 
 from fencepost import Command, Wait
 from fencepost.api.hold import PreviewRelease, ReleaseCluster, ReleasePreview
-from fencepost.base.errors import OutcomeUnknown
+from fencepost.base.errors import Busy, OutcomeUnknown
 from fencepost.server.drill import watching
 from fencepost.sources.agreement import gate
 from fencepost.sources.relay import Relay
@@ -311,8 +311,8 @@ async def test_incarnation_that_was_used_before_is_refused_with_a_remedy_that_wo
         await settles(shop)
 
 
-@only_sqlite
-async def test_operator_waits_for_the_dry_run_of_the_status_page_but_not_beyond_the_timeout(shop, monkeypatch):
+async def hold_with_slow_checks(shop, monkeypatch):
+    """Restore a cluster whose checks of the source wait for the event that is returned."""
     may_answer, look = threading.Event(), SqliteTable.look
 
     async def slow_look(table):
@@ -324,6 +324,29 @@ async def test_operator_waits_for_the_dry_run_of_the_status_page_but_not_beyond_
     await hold(shop)
     shop.insert(0, operation_id="row", lane="")
     monkeypatch.setattr(SqliteTable, "look", slow_look)
+    return may_answer
+
+
+@only_sqlite
+@pytest.mark.parametrize("after_a_preview", [False, True])
+async def test_two_releases_never_check_at_once(shop, monkeypatch, after_a_preview):
+    may_answer = await hold_with_slow_checks(shop, monkeypatch)
+    async with shop.node() as node:
+        if after_a_preview:
+            await shop.client.ask(PreviewRelease())
+        calls = [asyncio.create_task(node.release_cluster(dry_run=True)) for _ in range(2)]
+        await shop.client.status()
+        may_answer.set()
+        first, second = await asyncio.gather(*calls, return_exceptions=True)
+        assert [each.id for each in first.commands] == ["row"]
+        assert isinstance(second, Busy)
+        assert "still checking the databases for another call" in str(second)
+        assert (await node.release_cluster()).was_held
+
+
+@only_sqlite
+async def test_operator_waits_for_the_dry_run_of_the_status_page_but_not_beyond_the_timeout(shop, monkeypatch):
+    may_answer = await hold_with_slow_checks(shop, monkeypatch)
     async with shop.node() as node:
         assert await shop.client.ask(PreviewRelease()) == ReleasePreview(held=True)
         with pytest.raises(OutcomeUnknown):
