@@ -9,6 +9,7 @@ import inspect
 import re
 import sys
 from collections.abc import Iterator
+from fnmatch import fnmatchcase
 from functools import cache
 from importlib import import_module
 from importlib.util import resolve_name
@@ -17,6 +18,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from .python_tasks import ERRORS, TASKS, Task
+from .tree import ROOT
 
 MODULES = ("fencepost", "fencepost.guards", "fencepost.testing", "fencepost.plugin")
 WIDTH = 100
@@ -77,7 +79,7 @@ def _members(cls: type) -> dict[str, Definition]:
                 own |= {name[5:]: each for name, each in assigned if name.startswith("self.") and each.doc}
             for name, each in own.items():
                 if wrapped := re.fullmatch(r"\w+ = _\w+\((Client\.\w+)\)", ast.unparse(each.node)):
-                    each = Definition(name, ast.Pass(), f"The blocking form of ``{wrapped[1]}``.")
+                    each = Definition(name, ast.Pass(), f"As ``{wrapped[1]}``.")
                 if name in found:  # An override inherits the docstring.
                     found[name] = found[name]._replace(doc=found[name].doc or each.doc)
                 elif not has_entry:
@@ -129,31 +131,66 @@ def _is_error(value: Any) -> bool:
 
 def page() -> Iterator[str]:
     yield "# Python API\n"
-    yield "These are all the public names, by task. They are in `fencepost`, unless their section names a module.\n"
+    yield "These are all the public names, by task. They are in `fencepost`, unless their section names a module."
+    yield "Members and constructors that are not listed here may change in any release.\n"
     yield "".join(f"- [{task.title}](#{task.title.lower().replace(' ', '-')})\n" for task in TASKS)
     for task, names in sections():
         yield f"## {task.title}\n"
-        yield task.text + "\n"
-        if task.module != "fencepost":
-            doc = ast.get_docstring(_source(task.module))
-            yield f"These names are in `{task.module}`. {_markdown(doc)}"
+        yield task.text + (f" These names are in `{task.module}`.\n" if task.module != "fencepost" else "\n")
+        by_base: dict[str, list[str]] = {}
         for name in names:
-            yield from _entry(task.module, name)
+            value = getattr(import_module(task.module), name)
+            if name in task.names.split() or any(each.doc for each in _members(value).values()):
+                yield from _entry(task.module, name)
+            else:
+                by_base.setdefault(value.__base__.__name__, []).append(f"[`{name}`](errors.md#{value.code.lower()})")
+        if by_base:
+            yield "### Other exceptions\n"
+            yield "Each links to the explanation of its code.\n"
+            yield "".join(f"- Subclasses of `{base}`: {', '.join(links)}\n" for base, links in sorted(by_base.items()))
+
+
+@cache
+def _plumbing() -> list[str]:
+    """The patterns of what the compatibility check does not promise. Their last line concerns only forms."""
+    source = ast.parse((ROOT / "tests" / "compat" / "lib" / "surface.py").read_text(encoding="utf-8"))
+    return ast.literal_eval(_definitions(source.body)["NOT_PROMISED"].node.value).strip().rpartition("\n")[0].split()
+
+
+def _is_plumbing(name: str) -> bool:
+    return any(fnmatchcase(name, each) for each in _plumbing())
+
+
+def _original(cls: type, member: Definition) -> tuple[str, str] | None:
+    """The class that has already described this member with the same parameters, and what the docstring adds."""
+    stated = re.fullmatch(rf"As (?::\w+:)?`+(?:~[\w.]*\.)?(\w+)\.{member.name}`+(\..*|,.*)", member.doc, re.DOTALL)
+    public = {name: value for module in MODULES for name, value in _exports(module)}
+    if stated:
+        name, added = stated[1], member.doc if stated[2] != "." else ""
+        other = _members(public[name]).get(member.name)
+        is_same = isinstance(member.node, ast.Pass) or ast.unparse(other.node.args) == ast.unparse(member.node.args)
+        return (name, added) if is_same else None
+    for base in cls.__mro__[1:]:
+        other = _members(base).get(member.name) if base in public.values() else None
+        if other and other.doc == member.doc and isinstance(member.node, Function):
+            return base.__name__, ""
+    return None
 
 
 def _entry(module: str, name: str) -> Iterator[str]:
     yield f"### {name}\n"
     value, definition = getattr(import_module(module), name), _find(module, name)
     if inspect.isclass(value):
-        yield from _class(value, definition)
+        yield from _class(module, value, definition)
     else:
         if isinstance(definition.node, Function):
             yield _signature(name, definition.node)
         yield _markdown(definition.doc)
 
 
-def _class(cls: type, definition: Definition) -> Iterator[str]:
-    members = _members(cls)
+def _class(module: str, cls: type, definition: Definition) -> Iterator[str]:
+    path = f"{module}.{cls.__name__}"
+    members = {name: each for name, each in _members(cls).items() if not _is_plumbing(f"{path}.{name}")}
     constructors = [members.pop(name).node for name in ("__new__", "__init__") if name in members]
     if issubclass(cls, BaseException):
         facts = [f"A subclass of `{cls.__base__.__name__}`."]
@@ -162,15 +199,23 @@ def _class(cls: type, definition: Definition) -> Iterator[str]:
         yield _markdown(f"{definition.doc} {' '.join(facts)}")
         members = {name: each for name, each in members.items() if each.doc}
     else:
-        if constructors:
+        if constructors and not _is_plumbing(f"{path}()"):
             yield _signature(cls.__name__, constructors[0], returns=False)
         yield _markdown(definition.doc)
+    originals = {name: found for name, each in members.items() if (found := _original(cls, each))}
+    twins: dict[str, list[str]] = {}
+    for name, (other, added) in originals.items():
+        if not added:
+            twins.setdefault(other, []).append(f"`{members.pop(name).name}`")
     methods = {name: each for name, each in members.items() if isinstance(each.node, Function) and not _property(each)}
     if fields := [_field(name, each) for name, each in members.items() if name not in methods]:
         yield "\n".join(fields) + "\n"
+    for other, names in twins.items():
+        yield f"As in [`{other}`](#{other.lower()}): {', '.join(names)}.\n"
     for name, each in methods.items():
         yield f"#### {cls.__name__}.{name}\n"
-        yield _signature(name, each.node)
+        if name not in originals:
+            yield _signature(name, each.node)
         yield _markdown(each.doc)
 
 
@@ -183,7 +228,7 @@ def _field(name: str, member: Definition) -> str:
     annotation = getattr(node, "annotation", None) or getattr(node, "returns", None)
     default = getattr(node, "value", None)
     if isinstance(default, ast.Call) and ast.unparse(default.func) == "setting":
-        doc = doc or f"Setting `{default.args[0].value}`: {getattr(default.args[2], 'value', 'see the configuration')}."
+        doc = doc or f"The [setting](configuration.md) `{default.args[0].value}`."
         default = next((each.value for each in default.keywords if each.arg == "default"), None)
     shown = name + (f": {ast.unparse(annotation)}" if annotation else "")
     if default is not None and not isinstance(default, ast.Call) and not member.name.startswith("self."):

@@ -3,6 +3,7 @@
 import ast
 import inspect
 import pkgutil
+import re
 from collections.abc import Iterable, Iterator
 from dataclasses import MISSING, fields
 from importlib import import_module
@@ -82,22 +83,40 @@ def commands(group: click.Group, path: str = "fencepost") -> Iterator[tuple[str,
 
 def _commands() -> Iterator[str]:
     yield "# Command line\n"
-    yield "Every command accepts these options, anywhere on the line:\n"
+    yield "`fencepost COMMAND --help` has more examples. Every command accepts these options, anywhere on the line:\n"
     yield from _table(("Option", "Meaning"), map(_record, filter(_is_shared, root.params)))
+    first: dict[object, str] = {}  # The command under which an option or a paragraph is printed.
     for path, command in commands(root):
         assert isinstance(command, FencepostCommand), path
         yield f"## {path}\n"
-        yield "```text"
-        yield from command.examples
-        yield "```\n"
-        yield _paragraphs(command.help or "")
+        if examples := _telling(path, command.examples):
+            yield "\n".join(["```text", *examples, "```\n"])
+        for paragraph in _paragraphs(command.help or "").rstrip().split("\n\n"):
+            if first.setdefault(paragraph, path) == path:
+                yield paragraph + "\n"
+            else:
+                yield f"The last paragraph of {_link(first[paragraph])} applies too.\n"
         arguments = [each for each in command.params if isinstance(each, click.Argument)]
         if arguments:
             words = [each.metavar or str(each.name).upper() for each in arguments]
             yield f"Arguments: {' '.join(map(_code, words))}.\n"
         own = [each for each in command.params if isinstance(each, click.Option) and not _is_shared(each)]
-        if own:
-            yield from _table(("Option", "Meaning"), map(_record, own))
+        by_command: dict[str, list[click.Option]] = {}
+        for option in own:
+            by_command.setdefault(first.setdefault(_record(option), path), []).append(option)
+        if new := by_command.pop(path, None):
+            yield from _table(("Option", "Meaning"), map(_record, new))
+        for earlier, options in by_command.items():
+            yield f"As for {_link(earlier)}: {', '.join(_code(each.opts[-1]) for each in options)}.\n"
+
+
+def _link(path: str) -> str:
+    return f"[`{path.removeprefix('fencepost ')}`](#{path.replace(' ', '-')})"
+
+
+def _telling(path: str, examples: Iterable[str]) -> list[str]:
+    """The first example that shows more than the command's name and a format. `--help` has all of them."""
+    return [each for each in examples if re.sub(r" -o \w+", "", each) != path][:1]
 
 
 def _is_shared(parameter: click.Parameter) -> bool:
@@ -113,11 +132,11 @@ def _record(parameter: click.Parameter) -> tuple[str, str]:
     elif not parameter.is_flag:
         value = parameter.metavar or ("N" if isinstance(parameter.type, click.IntRange) else "TEXT")
     text = [parameter.help or ""]
-    if isinstance(parameter.type, click.IntRange) and parameter.type.max is not None:
+    if isinstance(parameter.type, click.IntRange) and (parameter.type.max or 2**62) < 2**62:
         text.append(f"From {parameter.type.min:,} to {parameter.type.max:,}.")
     if parameter.required:
         text.append("Required.")
-    elif parameter.show_default:
+    elif parameter.show_default and parameter.default is not None:
         text.append(f"Default: {parameter.default}.")
     return _code(f"{', '.join(parameter.opts)} {value}".strip()), " ".join(text)
 

@@ -1,10 +1,12 @@
 """The generated pages of docs/reference/ are up to date and complete."""
 
+import re
 from dataclasses import fields
 
+import click
 import pytest
 
-from fencepost import Ending, guards
+from fencepost import Ending, Node, SqliteMachine, SyncClient, SyncLog, guards
 from fencepost.cli.root import fencepost as root
 from fencepost.transport.wire.codec import Ping
 
@@ -87,5 +89,21 @@ def test_a_task_with_a_name_that_is_not_public_stops_the_python_page(monkeypatch
 def test_python_page_has_inherited_methods_and_no_internal_ones(pages: dict[str, str]) -> None:
     page = pages["python.md"]
     assert all(f"#### {name}\n" in page for name in ("Client.submit", "Client.status"))
-    assert "- `status`. The blocking form of `Client.status`." in page
+    assert re.search(r"As in \[`Client`\]\(#client\): .*`status`", page.partition("### SyncClient\n")[2])
     assert "Outbox.bind" not in page
+    assert "Effect.described" not in page
+
+
+def test_python_page_names_every_promised_member(pages: dict[str, str]) -> None:
+    entries = re.split(r"^### ", pages["python.md"], flags=re.MULTILINE)
+    for cls in (SyncClient, SyncLog, SqliteMachine, Node):
+        entry = next(each for each in entries if each.startswith(f"{cls.__name__}\n"))
+        members = set(python_reference._members(cls)) - {"__init__", "ask", "ask_all"}
+        assert [name for name in members if not re.search(rf"[`.]{name}[`:\n ]", entry)] == []
+
+
+def test_cli_page_names_every_option_under_its_command(pages: dict[str, str]) -> None:
+    for path, command in reference.commands(root):
+        section = pages["cli.md"].partition(f"## {path}\n")[2].partition("\n## ")[0]
+        own = [each for each in command.params if isinstance(each, click.Option) and not reference._is_shared(each)]
+        assert [each.opts for each in own if not re.search(rf"[` ]{each.opts[-1]}[` ]", section)] == [], path
