@@ -92,7 +92,7 @@ def _commands() -> Iterator[str]:
         if examples := _telling(path, command.examples):
             yield "\n".join(["```text", *examples, "```\n"])
         for paragraph in _paragraphs(command.help or "").rstrip().split("\n\n"):
-            if first.setdefault(paragraph, path) == path:
+            if len(paragraph) < 80 or first.setdefault(paragraph, path) == path:
                 yield paragraph + "\n"
             else:
                 yield f"The last paragraph of {_link(first[paragraph])} applies too.\n"
