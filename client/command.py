@@ -46,12 +46,8 @@ class Command(CarriesMetadata, codec.Command):
         deadline: datetime | timedelta | None = None,
         metadata: Mapping[str, str] | None = None,
     ) -> Self:
-        # JSON text would pass as a lane, and the command would run without its payload.
-        if not isinstance(lane, str) or (lane.startswith('{"') and payload == b"{}"):
-            raise CommandInvalid(
-                f"the fourth argument of Command is the name of its lane, not {_described(lane)}",
-                next_step='pass a payload as payload=..., and a lane as a string such as "customer-7"',
-            )
+        if lane != "":
+            _check_lane(lane, payload)
         if not_before is not None or deadline is not None:
             if (not_before is not None and not_before_ns) or (deadline is not None and deadline_ns):
                 raise CommandInvalid("a time is given twice", next_step="leave out the argument that ends in _ns")
@@ -64,8 +60,14 @@ class Command(CarriesMetadata, codec.Command):
         return command
 
 
-def _described(lane: object) -> str:
-    return "JSON text" if isinstance(lane, str) else f"a value of type {type(lane).__name__}"
+def _check_lane(lane: object, payload: object) -> None:
+    # JSON text would pass as a lane, and the command would run without its payload.
+    if not isinstance(lane, str) or (lane.startswith('{"') and payload == b"{}"):
+        found = "JSON text" if isinstance(lane, str) else f"a value of type {type(lane).__name__}"
+        raise CommandInvalid(
+            f"the fourth argument of Command is the name of its lane, not {found}",
+            next_step='pass a payload as payload=..., and a lane as a string such as "customer-7"',
+        )
 
 
 def wait_of(wait: Wait | WaitName | bool) -> Wait:
