@@ -128,6 +128,7 @@ def node_facts(
     return NodeFacts(
         node=node_id,
         definitions=definitions_digest,
+        giving_up=configuration.giving_up,
         retention=retention_text(retention.window_ns, retention.ended_max, retention.reuse_after_ns),
         timing=" with heartbeats of ".join(map(format_duration, (timing.election_timeout_ns, timing.heartbeat_ns))),
         has_machine=state_machine,

@@ -142,13 +142,15 @@ class ConfigurationStatus(Struct):
 
     It lists faults in the running definitions, the settings in the file that the last reload did not apply, and the
     error if the last reload was refused. `loopback` has the cause and the remedy if the peer port listens only on
-    loopback, although other members are on other machines.
+    loopback, although other members are on other machines. `giving_up` is a digest of each resource's `max_attempts`
+    and `on_dead`, whose defaults `definitions_digest` does not tell from 10 and "continue".
     """
 
     problems: list[str] = []
     needs_restart: list[str] = []
     reload_error: str = ""
     loopback: str = ""
+    giving_up: str = ""
 
 
 class HistoryStatus(Struct):

@@ -67,6 +67,7 @@ class NodeFacts(Struct, kw_only=True, omit_defaults=True):
 
     node: str
     definitions: str = ""
+    giving_up: str = ""
     retention: str = ""
     timing: str = ""
     has_machine: bool | None = None

@@ -95,7 +95,10 @@ def remedy_for_silence(*, refused: bool, runs: bool = False) -> str:
 def of_reports(nodes: Sequence[NodeFacts], clocks: Clocks | None) -> Iterator[Finding]:
     """The findings that follow from what the nodes say of themselves, and from their clocks."""
     for cause, (what, remedy, read) in _SHARED.items():
-        if len(groups := _groups(nodes, read)) > 1:
+        groups = _groups(nodes, read)
+        if cause == "definitions" and len(groups) < 2:
+            groups = _groups(nodes, lambda each: each.giving_up)
+        if len(groups) > 1:
             values = "; ".join(f"{', '.join(names)} {value}" for value, names in groups.items())
             severity = Severity.NOTICE if cause in _PASSING else Severity.ATTENTION
             odd_node = min(reversed(groups.values()), key=len)[0]

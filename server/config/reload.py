@@ -6,6 +6,7 @@ is then applied in one step on the node's loop, so a change is applied completel
 
 import asyncio
 import os
+import zlib
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, field, replace
 from typing import Any
@@ -91,7 +92,10 @@ class Reloader:
         # A failed command whose output is redirected leaves the file empty. No resource's health is left to show that.
         if running.node.definitions and not (running.resources or running.sources or self._extensions.resources):
             problems.append(f"{running.node.definitions} defines nothing, so nothing is relayed or executed")
-        return ConfigurationStatus(problems, self._needs_restart, self._error)
+        defined = sorted((name, each.definition) for name, each in self._node.effects.managed.items())
+        rules = " ".join(f"{name} {each.retry.max_attempts} {each.dispatch.on_dead}" for name, each in defined)
+        giving_up = f"{zlib.crc32(rules.encode()):08x}"
+        return ConfigurationStatus(problems, self._needs_restart, self._error, giving_up=giving_up)
 
     def readiness(self) -> dict[str, Check]:
         """Report the node as not ready if it cannot use every effect of a required resource, even as a follower.

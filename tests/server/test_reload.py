@@ -7,8 +7,10 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 from structlog.testing import capture_logs
 
+from fencepost.api.findings import findings_of_all
 from fencepost.base.errors import Busy, ConfigurationError
 from fencepost.client.api import Client
 from fencepost.outbox.requests import Wait
@@ -121,6 +123,21 @@ async def test_a_changed_resource_finishes_its_running_calls_while_other_resourc
     assert alone.node.resources["mail"] is mail
     assert during.term == before.term
     assert during.definitions_digest == result.definitions_digest != before.definitions_digest
+
+
+@pytest.mark.parametrize("step", ['on_dead = "continue"', "max_attempts = 10"])
+async def test_a_node_that_alone_keeps_an_earlier_default_is_reported(alone, step):
+    def causes(*statuses):
+        nodes = [replace(each, node_id=f"n{number}") for number, each in enumerate(statuses, 1)]
+        return [each.cause for each in findings_of_all(nodes)]
+
+    await alone.start(python("pay"))
+    plain = await alone.status()
+    await alone.reload(python("pay", more=step))
+    changed = await alone.status()
+    assert causes(plain, plain, changed) == ["definitions"]
+    of_the_previous_release = replace(plain, configuration=replace(plain.configuration, giving_up=""))
+    assert causes(changed, changed, of_the_previous_release) == causes(plain, plain, plain) == []
 
 
 async def test_status_names_a_shared_file_that_was_emptied(alone):
