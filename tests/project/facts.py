@@ -24,8 +24,8 @@ configuration directory. These keys go under `[client]`, or under `[contexts.NAM
 """
 
 OUTCOMES = """\
-`fencepost explain CODE` prints these entries. The [outcome](../lifecycle.md#submitting) says whether the operation
-may have happened.
+Each of these codes has an exception in Python, and there are [further codes](#further-codes). The
+[outcome](../lifecycle.md#submitting) says whether the operation may have happened.
 """
 
 JSON = """\
@@ -299,22 +299,14 @@ LIMITS = {
         ("leases.state.protocol:TTL_MIN_S", "Shortest TTL", "COMMAND_INVALID"),
         ("leases.state.protocol:TTL_MAX_S", "Longest TTL", "COMMAND_INVALID"),
         ("leases.state.protocol:CHECKPOINT_BYTES_MAX", "One checkpoint", "COMMAND_INVALID"),
-        ("leases.state.protocol:BATCH_MAX", "Leases per call", "Split"),
         ("api.handlers.leases:CHECKPOINTS_BYTES_MAX", "All checkpoints", "TOO_LARGE"),
         ("api.handlers.leases:LEASES_MAX", "Holders and waiters", "BUSY"),
         ("api.handlers.leases:WAITERS_MAX", "Waiters per scope", "BUSY"),
-        ("api.handlers.leases:GRANTS_IN_FLIGHT_MAX", "Uncommitted lease requests", "The client retries"),
-        ("leases.service.keeper:EXPIRING_MAX", "Uncommitted expiries", "The rest wait"),
         ("leases.service.polls:POLLS_MAX", "Watches", "BUSY"),
         ("api.scopes:PAGE_MAX", "Scopes per page", "COMMAND_INVALID"),
     ],
     "The leader": [
         ("raft.core.options:Options.uncommitted_bytes_max", "Uncommitted entries", "BUSY"),
-        ("raft.core.options:Options.append_bytes_max", "Size of an append message", "A larger entry is sent alone"),
-        ("raft.core.log:ENTRIES_PER_MESSAGE_MAX", "Entries per append message", "Split"),
-        ("raft.core.options:Options.in_flight_max", "Append messages in flight per follower", "The leader waits"),
-        ("outbox.dispatch.calls.batch:OUTCOME_BYTES_MAX", "Results in one entry", "A larger result is sent alone"),
-        ("raft.node.apply.digests:POINT_ENTRIES", "Entries between state comparisons", ""),
         ("outbox.state.state:EVENTS_KEPT", "Elections and activations kept, each", "Oldest dropped"),
     ],
     "The client port": [
@@ -343,35 +335,19 @@ LIMITS = {
     ],
     "The peer port": [
         ("transport.peers.link:PeerLimits.connections_max", "Connections, including handshakes", ""),
-        ("transport.peers.link:PeerLimits.queue_bytes_max", "Data queued per peer", "Dropped and resent"),
-        ("transport.peers.link:PeerLimits.queue_count_max", "Messages queued per peer", "Dropped and resent"),
         ("transport.wire.codec:CHUNK_BYTES_MAX", "Largest `snapshots.chunk`", "CONFIG_INVALID"),
         ("transport.peers.link:PeerLimits.connect_timeout_s", "Connecting and the handshake, at least", "Retried"),
         ("transport.peers.link:PeerLimits.ping_s", "Silence on a link", "Pinged"),
         ("transport.peers.link:PeerLimits.missed_pings_max", "Missed pings in a row, at least", "Disconnected"),
-        ("transport.peers.link:PeerLimits.backoff_most_s", "Delay before reconnecting", ""),
-        ("transport.wire.history:RIVAL_SILENCE_NS", "Silence of a second cluster of the same id", "No longer reported"),
     ],
     "Storage": [
-        ("storage.log.segments:AHEAD_BYTES", "Space written ahead of the log", ""),
         ("storage.directory.reserve:RESERVE_BYTES", "Reserve for a full disk", "STORAGE_FULL"),
-        ("storage.shortage:SPARES", "File descriptors set aside for the event loop", "The loop waits for one"),
         ("storage.shortage:LOOP_WAIT_S", "The event loop's wait for a file descriptor", "STORAGE_FAILED"),
-        ("storage.log.store:DRAIN_BYTES", "Writes gathered for one sync", "A new record starts"),
         ("storage.log.records:MAX_BODY_BYTES", "One record", ""),
-        ("storage.log.store:SEAL_AFTER_S", "Time without writes", "The log is sealed"),
     ],
     "The process and its resources": [
         ("server.process.stderr:QUEUED_BYTES_MAX", "Log output waiting for its reader", "Oldest lines dropped"),
-        ("outbox.dispatch.choosing.queue:BATCH_BYTES_MAX", "Payloads in one batch of effects", "A new batch starts"),
-        (
-            "outbox.dispatch.calls.timeouts:DRAIN_TIMEOUT_NS",
-            "Draining effects at shutdown (`drain_timeout`)",
-            "Left to the next leader",
-        ),
-        ("server.closing:CLOSE_TIMEOUT_S", "Closing each component", "Shutdown continues"),
         ("outbox.dispatch.calls.timeouts:ANSWER_TIMEOUT_S", "Claiming a resource", "Retried"),
-        ("outbox.dispatch.resource_session:CLAIM_RETRY_MAX_S", "Delay between claims", ""),
         ("resources.sqlite.tables:REFUSALS_KEPT", "Rejected writes kept in SQLite", "Oldest dropped"),
     ],
     "Services and workers": [
@@ -381,8 +357,6 @@ LIMITS = {
         ("resources.common.secret_files:SECRET_CHARACTERS_MIN", "Shortest secret", "CONFIG_INVALID"),
     ],
     "Sources": [
-        ("sources.table:BATCH_ROWS", "Rows per batch", ""),
-        ("sources.table:BATCH_BYTES", "Payloads per batch", ""),
         ("sources.table:TEXT_BYTES_MAX", "A payload's text before it is normalised", "COMMAND_INVALID"),
         ("sources.table:REFUSED_SHOWN", "Refused rows listed", "Only counted"),
         ("sources.cancellations:WAIT_S", "A scheduled command's wait for a source", "Starts, by default"),
@@ -393,24 +367,7 @@ LIMITS = {
         ("base.principal:ROLES_MAX", "Roles per credential", "COMMAND_INVALID"),
     ],
     "Embedded nodes": [
-        ("embedded.node:TIMEOUT_S", "Default timeout of a request", ""),
         ("server.process.starting:START_WAIT_S", "Default wait for a directory, port or secret", "The start fails"),
-        ("application.definitions:HANDLER_TIMEOUT_S", "Default timeout of a handler", "Outcome unknown"),
-        (
-            "api.proposals.envelope:ProposalRetention.ids",
-            "Default `ProposalRetention.ids`",
-            "Oldest results dropped",
-        ),
-        (
-            "api.proposals.envelope:ProposalRetention.result_bytes",
-            "Default `ProposalRetention.result_bytes`",
-            "Oldest results dropped",
-        ),
-        (
-            "api.proposals.envelope:ProposalRetention.seconds",
-            "Default `ProposalRetention.seconds`",
-            "Oldest ids forgotten",
-        ),
         ("machines.applying.applier:RESULT_BYTES_MAX", "Result of `apply`", "RESULT_LOST"),
         ("machines.applying.program:MACHINE_VERSION_MAX", "`machine_version`", "The start fails"),
         (
@@ -419,14 +376,6 @@ LIMITS = {
             "New ones are not refused",
         ),
         ("raft.node.apply.verdicts:LISTED_MAX", "Abandoned proposals listed", "Only counted"),
-        ("machines.hosts.staging:AHEAD_ENTRIES_MAX", "Entries that wait for votes", "The machine waits"),
-        ("raft.node.apply.lazy:LAZY_NS", "Time that a spare follower collects entries", "It applies them"),
-        (
-            "machines.hosts.memory.preparing:OBJECTS_MAX",
-            "Objects searched for a `sqlite3` connection",
-            "Not found",
-        ),
-        ("machines.hosts.memory.preparing:ITEMS_MAX", "Items of a collection among them", "Not searched"),
         ("embedded.last_snapshot:WRITE_S", "Writing a stop's snapshot", "As after a crash"),
         (
             "machines.replays.first_results:RESULT_BYTES_MAX",
@@ -462,25 +411,12 @@ LIMITS = {
             "The same, if it could break a tie",
             "The leader's outcome stands",
         ),
-        ("machines.verdicts.repair:PAUSE_MAX_NS", "Doubling pause between two copies", "It stops doubling"),
-        ("machines.verdicts.repair:SOUND_NS", "Time without a copy after which that pause begins anew", ""),
         (
             "machines.verdicts.rejoining:HOLD_TIMEOUTS",
             "Election timeouts for which proposals wait while most voters take a copy",
             "The others go on",
         ),
         ("machines.verdicts.scans:SCAN_EVERY_NS", "Time between the starts of two scans", ""),
-        ("machines.verdicts.scans:SLICE_EVERY_NS", "Least time between two slices of a scan", ""),
-        ("machines.sqlite.inspector:SCRUB_BYTES", "Pages that are verified with a slice", "The next slice"),
-        (
-            "machines.sqlite.inspector:CONFIRM_EVERY_S",
-            "Least time between two checks of a file that SQLite calls malformed",
-            "Only the statement fails",
-        ),
-        ("machines.sqlite.scan:SLICE_ROWS", "Rows in a slice", "The next slice"),
-        ("machines.sqlite.scan:SLICE_VALUES", "Values in a slice", "The next slice"),
-        ("machines.sqlite.scan:SLICE_BYTES", "Text and blobs in a slice", "A larger row is a slice by itself"),
-        ("machines.sqlite.scan:KEY_BYTES_MAX", "Key at which a slice begins", "Rows are counted instead"),
         (
             "machines.sqlite.written:VALUE_LENGTH_MAX",
             "Length of a value that is compared when it is written",
@@ -495,16 +431,11 @@ LIMITS = {
         ("embedded.log.machine:MARGIN_BYTES_MAX", "That space on a volume of 4 GiB or more", "LOG_FULL"),
         ("embedded.log.tables:CURSORS_MAX", "Cursors", "PROPOSAL_REJECTED"),
         ("api.records:PAGE_RECORDS", "Records in a page", "The next page"),
-        ("api.records:PAGE_BYTES", "Size with which a page ends", "The next page"),
-        ("embedded.log.service:AWAITED_BYTES", "Page for which a follower has waited", "The next page"),
-        ("embedded.log.service:PAGES_AT_ONCE", "Pages that a node reads at once", "They wait"),
         ("api.handlers.records:FOLLOWERS_MAX", "Followers in clients", "TOO_MANY_FOLLOWERS"),
         ("api.handlers.records:CALLS_MAX", "Other calls of clients that wait on a node", "BUSY"),
         ("api.handlers.records:APPENDING_BYTES_MAX", "Records of those calls", "BUSY"),
         ("embedded.log.delivering:READ_AHEAD", "Open commands of a delivery, 4 KiB each", "Its records wait"),
         ("embedded.log.reporting:CURSORS_SHOWN", "Cursors in a status and in metrics", "Those that lag least go"),
-        ("embedded.log.tables:STEP_RECORDS", "Records in one step of a truncation", "The next step"),
-        ("embedded.log.tables:STEP_BYTES", "Size with which such a step ends", "The next step"),
     ],
     "Clients and the command line": [
         ("client.endpoints:ENDPOINTS_MAX", "Endpoints per client", ""),

@@ -12,6 +12,7 @@ from typing import Any
 import click
 import msgspec
 
+import fencepost
 from fencepost import api
 from fencepost.base.settings import Setting, format_duration, format_size, settings_of
 from fencepost.cli.app import FencepostCommand, _remember
@@ -286,11 +287,18 @@ def _exit_codes() -> Iterator[str]:
 def _errors() -> Iterator[str]:
     yield "# Errors\n"
     yield facts.OUTCOMES
-    for code in sorted(EXPLANATIONS):
+    public = (getattr(fencepost, name) for name in fencepost.__all__)
+    raised = {getattr(each, "code", "") for each in public if inspect.isclass(each) and issubclass(each, Exception)}
+    for code in sorted(raised & set(EXPLANATIONS)):
         known = describe(code)
         yield f"## {code}\n"
         yield f"*{known['title']}* (outcome {known['outcome']}, exit code {known['exit_code']})\n"
         yield known["text"] + "\n"
+    yield "## Further codes\n"
+    yield "These mostly concern a node's operator. `fencepost explain CODE` has the causes and remedies.\n"
+    others = map(describe, sorted(set(EXPLANATIONS) - raised))
+    rows = ((_code(each["code"]), each["title"], each["outcome"], str(each["exit_code"])) for each in others)
+    yield from _table(("Code", "Meaning", "Outcome", "Exit code"), rows)
 
 
 # -- json --------------------------------------------------------------------------------------------

@@ -7,6 +7,7 @@ import click
 import pytest
 
 from fencepost import Ending, Node, SqliteMachine, SyncClient, SyncLog, guards
+from fencepost.cli.explanations import EXPLANATIONS
 from fencepost.cli.root import fencepost as root
 from fencepost.transport.wire.codec import Ping
 
@@ -60,6 +61,10 @@ def test_reference_lists_every_cli_command(pages: dict[str, str]) -> None:
     paths = [path for path, _ in reference.commands(root)]
     assert len(paths) > 10
     assert [path for path in paths if f"## {path}\n" not in page] == []
+
+
+def test_reference_lists_every_error_code(pages: dict[str, str]) -> None:
+    assert set(re.findall(r"^(?:## |\| `)([A-Z_]{4,})\b", pages["errors.md"], re.MULTILINE)) == set(EXPLANATIONS)
 
 
 def test_every_public_name_and_method_has_a_docstring() -> None:
