@@ -28,6 +28,7 @@ from ..resources.python.generators import check_result
 from ..sources.drivers import run, run_async
 from ..sources.enqueue import enqueue, enqueue_async
 from .to_machine import ToMachine, from_payload
+from .type_kinds import read_cells
 from .type_shapes import shapes_of
 
 if TYPE_CHECKING:
@@ -211,7 +212,8 @@ class Effect[P, R]:
             except msgspec.ValidationError:
                 if isinstance(raw, bytes):
                     raise
-                payload = self._payloads.decode(dumps(raw))  # msgspec cannot convert an ExactNumber.
+                # msgspec cannot convert an ExactNumber, but reads it from JSON.
+                payload = self._payloads.decode(dumps(read_cells(self.payload, raw)))
         except (msgspec.ValidationError, TypeError, ValueError) as error:
             # Another version of the application probably submitted this payload. Retry, because a node running that
             # version may become leader and execute the command.

@@ -6,6 +6,7 @@ import sqlite3
 import threading
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass
+from datetime import date
 from decimal import Decimal
 from functools import partial
 from wsgiref.simple_server import WSGIRequestHandler, make_server
@@ -49,6 +50,16 @@ class New:
 class Priced:
     amount: Decimal
     version: str
+
+
+@dataclass(frozen=True)
+class Counted:
+    cents: int
+    rate: float
+    urgent: bool
+    code: str
+    due: date | None
+    tip: int | None
 
 
 @dataclass(frozen=True)
@@ -198,6 +209,25 @@ def test_bulk_run_reads_its_columns_by_the_types_of_the_handler(shop):
     shop.deploy(Priced)
     assert [ran.exit_code for ran in shop.bulk("a.csv", "id;amount;version\na;1.250,00;1.250\n")] == [0, 0]
     assert shop.charged["a"][0] == Priced(Decimal(1250), "1.250")
+
+
+@pytest.mark.parametrize("shop", ["node", "database", "worker"], indirect=True)
+def test_cells_reach_a_dataclass_as_numbers_and_truth_values(shop):
+    shop.deploy(Counted)
+    rows = "id;cents;rate;urgent;code;due;tip\na;1.250,00;0,25;TRUE;007;;\nb;-9007199254740993;3;false;;25.03.2027;5\n"
+    assert [ran.exit_code for ran in shop.bulk("a.csv", rows)] == [0, 0]
+    assert {name: request for name, (request, _) in shop.charged.items()} == {
+        "a": Counted(1250, 0.25, True, "007", None, None),
+        "b": Counted(-9007199254740993, 3.0, False, "", date(2027, 3, 25), 5),
+    }
+
+
+def test_text_that_is_no_plain_whole_number_does_not_reach_an_int(shop):
+    shop.deploy(Old)
+    with SyncClient([shop.endpoint]) as client:
+        for number, text in enumerate(("12.5", "1e3", "", " 5", "nan", "1_000", "\u0665")):
+            assert client.submit(Command(f"a{number}", "cards", "charge", payload={"amount": text})).state == "dead"
+    assert shop.charged == {}
 
 
 def test_bulk_run_replays_rows_that_the_cluster_has_although_the_type_has_lost_a_field(shop):
