@@ -103,6 +103,7 @@ class Events(QueryReply):
     elections: list[Election]
     activations: list[Activation]
     happened: list[NodeEvent]
+    """The answering node's own events, such as stepping down."""
 
 
 @method("events", READ, Consistency.STALE, while_cut_off=True)

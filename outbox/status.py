@@ -58,9 +58,9 @@ class Exposure(NamedTuple):
 class Finding(Struct, frozen=True):
     """One reason why work may not get done.
 
-    `subject` is `resource`, `source`, `node` or `cluster`, and `name` says which. `cause` is a short word for programs,
-    such as `stalled` or `dead`; docs/reference/health.md lists them all. `command` is the id of the command that the
-    finding is about, if there is one.
+    `subject` is `resource`, `source`, `node`, `cluster`, `log`, `cursor` or `delivery`, and `name` says which. `cause`
+    is a short word for programs, such as `stalled` or `dead`; docs/reference/health.md lists them all. `command` is the
+    id of the command that the finding is about, if there is one.
     """
 
     subject: str

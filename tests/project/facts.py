@@ -4,7 +4,8 @@ CONFIGURATION = """\
 Each node has a TOML file. `fencepost cluster init` writes it and `fencepost node check-config` validates it.
 Durations and sizes include their unit (`"150ms"`, `"64MiB"`), paths are relative to the file, and unknown keys are
 errors. A duration above 100 years counts as 100 years. Outside `[peers]` and the tables with a `NAME`,
-`--set section.key=value` overrides the environment (`FENCEPOST_SECTION_KEY`), which overrides the file.
+`--set section.key=value` overrides the environment (`FENCEPOST_SECTION_KEY`), which overrides the file. A key that ends
+in `_file` and has a twin in `_env` names a file instead of a variable. The file is read again when it changes.
 """
 
 PEERS = """\
@@ -359,7 +360,11 @@ LIMITS = {
     "Sources": [
         ("sources.table:TEXT_BYTES_MAX", "A payload's text before it is normalised", "COMMAND_INVALID"),
         ("sources.table:REFUSED_SHOWN", "Refused rows listed", "Only counted"),
-        ("sources.cancellations:WAIT_S", "A scheduled command's wait for a source", "Starts, by default"),
+        (
+            "sources.cancellations:WAIT_S",
+            "A scheduled command's wait for a source",
+            "Starts, unless `wait_for_cancellations`",
+        ),
         ("sources.postgres:STATEMENT_TIMEOUT_S", "One PostgreSQL statement", "Retried"),
     ],
     "Access": [

@@ -17,6 +17,10 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from fencepost import NodeSettings
+from fencepost.base.settings import settings_of
+from fencepost.server.config.settings import SECTIONS
+
 from .python_tasks import ERRORS, TASKS, Task
 from .tree import ROOT
 
@@ -132,7 +136,8 @@ def _is_error(value: Any) -> bool:
 def page() -> Iterator[str]:
     yield "# Python API\n"
     yield "These are all the public names, by task. They are in `fencepost`, unless their section names a module."
-    yield "Members and constructors that are not listed here may change in any release.\n"
+    yield "Members and constructors that are not listed here may change in any release. A `Duration` is seconds"
+    yield "or a `timedelta`, and `timeout_s=None` is short for `timeout_s: Duration | None = None`.\n"
     yield "".join(f"- [{task.title}](#{task.title.lower().replace(' ', '-')})\n" for task in TASKS)
     for task, names in sections():
         yield f"## {task.title}\n"
@@ -183,9 +188,15 @@ def _entry(module: str, name: str) -> Iterator[str]:
     if inspect.isclass(value):
         yield from _class(module, value, definition)
     else:
-        if isinstance(definition.node, Function):
+        plain = name.removesuffix("_async")
+        if isinstance(definition.node, Function) and not _is_async_twin(definition, _find(module, plain)):
             yield _signature(name, definition.node)
         yield _markdown(definition.doc)
+
+
+def _is_async_twin(function: Definition, plain: Definition) -> bool:
+    """Whether it is the ``_async`` form of ``plain`` with the same parameters, as its docstring then says."""
+    return function.name != plain.name and ast.unparse(function.node.args) == ast.unparse(plain.node.args)
 
 
 def _class(module: str, cls: type, definition: Definition) -> Iterator[str]:
@@ -202,6 +213,8 @@ def _class(module: str, cls: type, definition: Definition) -> Iterator[str]:
         if constructors and not _is_plumbing(f"{path}()"):
             yield _signature(cls.__name__, constructors[0], returns=False)
         yield _markdown(definition.doc)
+    if cls is NodeSettings:
+        members |= _settings_of_the_file(members)
     originals = {name: found for name, each in members.items() if (found := _original(cls, each))}
     twins: dict[str, list[str]] = {}
     for name, (other, added) in originals.items():
@@ -214,9 +227,19 @@ def _class(module: str, cls: type, definition: Definition) -> Iterator[str]:
         yield f"As in [`{other}`](#{other.lower()}): {', '.join(names)}.\n"
     for name, each in methods.items():
         yield f"#### {cls.__name__}.{name}\n"
-        if name not in originals:
+        if name not in originals and not _is_async_twin(each, methods[name.removesuffix("_async")]):
             yield _signature(name, each.node)
         yield _markdown(each.doc)
+
+
+def _settings_of_the_file(members: dict[str, Definition]) -> dict[str, Definition]:
+    """The fields of ``NodeSettings`` that configuration.md describes under the same name."""
+    keys = {key: f"{table}.{key}" for table in ("node", "outbox") for key in settings_of(SECTIONS[table])}
+    return {
+        name: each._replace(doc=f"The [setting](configuration.md) ``{key}``.")
+        for name, each in members.items()
+        if each.doc and (key := keys.get(name.removesuffix("_s")))
+    }
 
 
 def _property(member: Definition) -> bool:
@@ -242,7 +265,8 @@ def _signature(name: str, node: Function, *, returns: bool = True) -> str:
     defaults = [None] * (len(positional) - len(arguments.defaults)) + arguments.defaults
 
     def shown(argument: ast.arg, default: ast.expr | None) -> str:
-        return ast.unparse(argument) + (f" = {ast.unparse(default)}" if default else "")
+        text = ast.unparse(argument) + (f" = {ast.unparse(default)}" if default else "")
+        return "timeout_s=None" if text == "timeout_s: Duration | None = None" else text
 
     parts = [
         shown(each, value) for each, value in zip(positional, defaults, strict=True) if each.arg not in ("self", "cls")

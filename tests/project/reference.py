@@ -82,6 +82,10 @@ def commands(group: click.Group, path: str = "fencepost") -> Iterator[tuple[str,
             yield f"{path} {name}", command
 
 
+_FOR_CONTRIBUTORS = ("jepsen", "debug")
+"""These commands test fencepost itself, and jepsen/README.md is their guide."""
+
+
 def _commands() -> Iterator[str]:
     yield "# Command line\n"
     yield "`fencepost COMMAND --help` has more examples. Every command accepts these options, anywhere on the line:\n"
@@ -90,6 +94,11 @@ def _commands() -> Iterator[str]:
     for path, command in commands(root):
         assert isinstance(command, FencepostCommand), path
         yield f"## {path}\n"
+        own = [each for each in command.params if isinstance(each, click.Option) and not _is_shared(each)]
+        if path.split()[1] in _FOR_CONTRIBUTORS:
+            yield command.get_short_help_str(200) + " See `--help`.\n"
+            yield f"Options: {', '.join(_code(each.opts[-1]) for each in own)}.\n"
+            continue
         if examples := _telling(path, command.examples):
             yield "\n".join(["```text", *examples, "```\n"])
         for paragraph in _paragraphs(command.help or "").rstrip().split("\n\n"):
@@ -101,7 +110,6 @@ def _commands() -> Iterator[str]:
         if arguments:
             words = [each.metavar or str(each.name).upper() for each in arguments]
             yield f"Arguments: {' '.join(map(_code, words))}.\n"
-        own = [each for each in command.params if isinstance(each, click.Option) and not _is_shared(each)]
         by_command: dict[str, list[click.Option]] = {}
         for option in own:
             by_command.setdefault(first.setdefault(_record(option), path), []).append(option)
@@ -166,13 +174,15 @@ def _api() -> Iterator[str]:
         "and its reply says in `read` how it was [served](../guarantees.md#reads). Pass `idempotent=False` for a "
         "method that is not idempotent. Parameters in bold are required, and replies may gain fields.\n"
     )
+    yield "A method that names no right needs `operate`, and is audited.\n"
     for request in requests():
         method = request.method
+        is_usual = method.right == "operate" and method.audited and not method.by_scope
         traits = {
             f"Needs the right `{method.right}`"
-            + (", or that to each scope concerned." if method.by_scope else "."): True,
+            + (", or that to each scope concerned." if method.by_scope else "."): not is_usual,
             f"A query, {method.consistency} by default.": method.consistency,
-            "Audited.": method.audited,
+            "Audited.": method.audited and not is_usual,
             "Not idempotent.": not method.idempotent,
         }
         yield f"## {method.name}\n"
@@ -247,7 +257,8 @@ def _by_kind(sections: dict[str, type]) -> Iterator[str]:
 
 def _rows(section: type) -> Iterator[tuple[str, ...]]:
     for key, (_, described) in settings_of(section).items():
-        yield _code(key), described.kind.name, _default(described), described.help
+        meaning = described.help.partition(", but from a file")[0]  # The top of the page says the rest.
+        yield _code(key), described.kind.name, _default(described), meaning
 
 
 def _settings(section: type) -> Iterator[str]:
