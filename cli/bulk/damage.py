@@ -15,6 +15,10 @@ _OTHER_ERROR = re.compile(
 )
 
 
+class Uncalculated(str):
+    """A workbook's formula, whose value no spreadsheet has saved."""
+
+
 def may_be_damaged(text: str) -> bool:
     """A quick test of all the cells of a row at once."""
     return "#" in text or "+" in text or ":" in text

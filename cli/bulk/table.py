@@ -12,7 +12,7 @@ from ...base.errors import CommandInvalid
 from ...base.field_kinds import OTHERS, FieldKind
 from ...base.values import shown
 from .columns import Typed, Untyped, column_option, hidden_digits
-from .damage import is_error_value, is_rounded, may_be_damaged
+from .damage import Uncalculated, is_error_value, is_rounded, may_be_damaged
 from .escapes import is_escaped, unescaped
 from .fields import NOT_UTF8, Fields, likeliest
 from .header import Header, tidied
@@ -247,6 +247,8 @@ class Table:
             why = f"which is {NOT_UTF8}"
         elif is_rounded(cell):
             why = "which has lost its last digits in a spreadsheet; format the column as text, and enter them again"
+        elif type(cell) is Uncalculated and at in self._used:
+            why = "a formula without a saved value; recalculate the workbook in a spreadsheet, and save it"
         elif at not in self._used or declared == "text":
             return None
         elif is_error_value(cell):

@@ -15,6 +15,7 @@ from itertools import batched
 from typing import IO, Any
 
 from ...base.errors import CommandInvalid
+from .damage import Uncalculated
 from .layout import TextRow
 from .numbers import Exact, currency_of
 
@@ -24,6 +25,10 @@ DIGITS_MAX = 15
 
 _TOKENS = re.compile(r'"[^"]*"|\\.|.')
 _LITERALS = re.compile(r'"[^"]*"|\[[^]]*]|[\\_*].')
+_CONTROL = re.compile(r"_x(00[01][0-9A-Fa-f])_")
+"""How a workbook stores a control character, such as a carriage return. openpyxl leaves it so."""
+_UNCALCULATED = (b'fullCalcOnLoad="1"', b'fullCalcOnLoad="true"', b"</f></c>", b"</x:f></x:c>")
+"""A program that writes formulas saves 0 or nothing as their values, and leaves one of these marks."""
 
 
 def read_workbook(stream: IO[bytes], sheet: str, stack: ExitStack) -> Callable[[], Iterator[TextRow]]:
@@ -35,14 +40,16 @@ def read_workbook(stream: IO[bytes], sheet: str, stack: ExitStack) -> Callable[[
             "reading a workbook needs openpyxl; nothing was sent", next_step="pip install '/path/to/fencepost[xlsx]'"
         ) from None
     try:
-        if (size := sum(each.file_size for each in zipfile.ZipFile(stream).infolist())) > UNPACKED_BYTES_MAX:
+        archive = zipfile.ZipFile(stream)
+        if (size := sum(each.file_size for each in archive.infolist())) > UNPACKED_BYTES_MAX:
             limit = f"the workbook has {size >> 20} MiB when unpacked, and the limit is {UNPACKED_BYTES_MAX >> 20} MiB"
             raise CommandInvalid(f"{limit}; nothing was sent", next_step="split it, or save it as CSV")
         copy = stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115 - the stack closes it
         with warnings.catch_warnings(action="ignore"):  # They are about features that would be lost in saving.
-            chosen = _chosen(load_workbook(stream, read_only=True, data_only=True, keep_links=False).worksheets, sheet)
-            chosen.reset_dimensions()  # Some programs state too few rows, and the others would be dropped.
-            texts = (list(map(_text, row)) for row in chosen.iter_rows())
+            book = load_workbook(stream, read_only=True, data_only=_is_calculated(archive), keep_links=False)
+            for each in book.worksheets:
+                each.reset_dimensions()  # Some programs state too few rows, and the others would be dropped.
+            texts = (list(map(_text, row)) for row in _chosen(book.worksheets, sheet).iter_rows())
             for rows in batched(enumerate(texts, 1), 100, strict=False):
                 pickle.dump(rows, copy)
     except CommandInvalid:
@@ -61,6 +68,17 @@ def read_workbook(stream: IO[bytes], sheet: str, stack: ExitStack) -> Callable[[
     return read
 
 
+def _is_calculated(archive: zipfile.ZipFile) -> bool:
+    for name in archive.namelist():
+        with archive.open(name) as part:
+            text = b""
+            while more := part.read(1 << 20):
+                text = text[-32:] + more
+                if any(mark in text for mark in _UNCALCULATED):
+                    return False
+    return True
+
+
 def _chosen(sheets: list[Any], name: str) -> Any:
     if name:
         found = [each for each in sheets if each.title.casefold() == name.casefold()]
@@ -75,8 +93,12 @@ def _chosen(sheets: list[Any], name: str) -> Any:
 
 def _text(cell: Any) -> str:
     value = cell.value
-    if value is None or type(value) is str:
-        return value or ""
+    if value is None:
+        return ""
+    if cell.data_type == "f":
+        return Uncalculated(value if type(value) is str else "{=…}")
+    if type(value) is str:
+        return _CONTROL.sub(lambda found: chr(int(found[1], 16)), value) if "_x" in value else value
     if type(value) in (int, float):
         return _number(value, cell.number_format)
     if isinstance(value, datetime) and value.time() == time() and "h" not in cell.number_format.lower():

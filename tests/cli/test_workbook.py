@@ -1,6 +1,7 @@
 """Bulk input from an Excel workbook."""
 
 import io
+import re
 import sys
 import zipfile
 from datetime import date, datetime
@@ -38,6 +39,7 @@ def cell(value, pattern=None, kind="number", **options):
         (date(2027, 1, 4), "d/m/yy", "2027-01-04"),
         (datetime(2027, 1, 4, 8, 30), None, "2027-01-04T08:30:00"),
         (True, None, "TRUE"),
+        ("Mill_x000D_\nLane_x1000_", None, "Mill\r\nLane_x1000_"),
     ],
 )
 def test_a_cell_is_sent_as_the_sheet_shows_its_value(value, pattern, sent):
@@ -81,14 +83,39 @@ def test_an_error_is_a_doubt_and_a_remark_beside_the_table_is_not():
     ]
 
 
-def test_rows_beyond_the_size_that_a_sheet_states_are_read():
-    with zipfile.ZipFile(io.BytesIO(workbook([["id"], ["a"], ["b"]]))) as sound:
+def rewritten(data, pattern, replacement):
+    """The workbook as another program writes it."""
+    with zipfile.ZipFile(io.BytesIO(data)) as sound:
         parts = {name: sound.read(name) for name in sound.namelist()}
-    assert b'"A1:A3"' in parts["xl/worksheets/sheet1.xml"]
-    with zipfile.ZipFile(data := io.BytesIO(), "w") as archive:
+    assert any(re.search(pattern, part) for part in parts.values())
+    with zipfile.ZipFile(changed := io.BytesIO(), "w") as archive:
         for name, part in parts.items():
-            archive.writestr(name, part.replace(b'"A1:A3"', b'"A1:A2"'))
-    assert read(data.getvalue()).column("id") == ["a", "b"]
+            archive.writestr(name, re.sub(pattern, replacement, part))
+    return changed.getvalue()
+
+
+def test_rows_beyond_the_size_that_a_sheet_states_are_read():
+    assert read(rewritten(workbook([["id"], ["a"], ["b"]]), b'"A1:A3"', b'"A1:A2"')).column("id") == ["a", "b"]
+    with pytest.raises(CommandInvalid, match="several sheets"):
+        read(rewritten(workbook([["id"], ["a"]], May=[[], ["id"], ["b"]]), b'"A2:A3"', b'"A1"'))
+
+
+def with_formula(rows, saved, *, is_marked):
+    data = rewritten(workbook([["id", "v", "payee"], *rows]), b"</f><v ?(/>|></v>)", b"</f>" + saved)
+    return data if is_marked else rewritten(data, b'fullCalcOnLoad="1"', b"")
+
+
+@pytest.mark.parametrize(("saved", "is_marked"), [(b"<v>0</v>", True), (b"<v/>", True), (b"", False)])
+def test_a_formula_that_no_spreadsheet_has_calculated_is_a_doubt_except_in_a_total(saved, is_marked):
+    data = with_formula([["r1", "=2*50"]], saved, is_marked=is_marked)
+    for options in ({}, {"declared": {"v": "text"}}):
+        assert "recalculate the workbook" in read(data, {"v": "number"}, **options).doubts[2]
+    data = with_formula([["r1", 5, "Ada"], ["r2", 7, "Bob"], ["Total", "=SUM(B2:B3)"]], saved, is_marked=is_marked)
+    assert read(data, {"v": "number"}).column("v") == ["5", "7"]
+
+
+def test_a_formula_gives_the_value_that_a_spreadsheet_has_saved():
+    assert read(with_formula([["r1", "=2*50"]], b"<v>100</v>", is_marked=False)).column("v") == ["100"]
 
 
 def test_one_of_several_sheets_must_be_named():
