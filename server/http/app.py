@@ -20,6 +20,7 @@ from .backend import REQUESTS_MAX, Backend
 from .callers import Callers
 from .followers import FOLLOWERS_MAX
 from .log import cursors, deliveries, records
+from .log.following import keeping_event_source
 from .metrics import scrape
 from .pacing import Pacer
 from .prepared import PreparedAppend, PreparedSubmission
@@ -67,6 +68,7 @@ class NodeApp:
             except Refusal as refusal:
                 result = refusal.answer
             if callable(result):
+                send = keeping_event_source(headers, send)
                 await result(scope, receive, partial(self._send_with_state, send))
                 return
             status, lines, body = (result if type(result) is Json else Json(result)).encoded()

@@ -5,10 +5,10 @@ from contextlib import suppress
 from typing import Any
 
 from msgspec import UNSET
-from starlette.types import Receive, Scope, Send
+from starlette.types import Message, Receive, Scope, Send
 
 from ....api.method import Timed
-from ....base.errors import CommandInvalid, FencepostError, Outcome, TransportError
+from ....base.errors import CommandInvalid, FencepostError, TransportError
 from ....client.log.reading import Tail
 from ....client.log.sending import Sender
 from ..backend import READ_TIMEOUT_S
@@ -24,6 +24,30 @@ _FAREWELL_S = 1.0
 _PART_BYTES = 32 << 10
 """The port drops a reader that does not take what was written in time. In parts, a slow one gets through any page."""
 _HEADERS = [(b"content-type", b"text/event-stream; charset=utf-8"), (b"x-accel-buffering", b"no")]
+_RETRY = b"retry: 1000\n\n"
+_PROBLEM = b"event: problem\ndata: %s\n"
+
+
+def keeping_event_source(headers: dict[bytes, bytes], send: Send) -> Send:
+    """EventSource gives up for good on any status but 200, so it gets a passing failure as an event.
+
+    It sends Last-Event-ID only once it has had a record, but always forbids caching.
+    """
+    is_event_source = b"last-event-id" in headers or headers.get(b"cache-control") == b"no-cache"
+    if not (is_event_source and b"text/event-stream" in headers.get(b"accept", b"")):
+        return send
+    has_failed = False
+
+    async def sending(message: Message) -> None:
+        nonlocal has_failed
+        if message.get("status", 0) >= 500:
+            has_failed, kept = True, [each for each in message["headers"] if not each[0].startswith(b"content-")]
+            message = {**message, "status": 200, "headers": kept + _HEADERS}
+        elif has_failed:
+            message = {**message, "body": _RETRY + _PROBLEM % message["body"]}
+        await send(message)
+
+    return sending
 
 
 class Following:
@@ -39,7 +63,7 @@ class Following:
                 "following takes no end, limit, backwards or consistency=stale",
                 next_step="leave that out, or read pages without Accept: text/event-stream",
             )
-        self._cursor, self._is_resumed = request.cursor, bool(last_event)
+        self._cursor = request.cursor
         self._tail = Tail(Sender(self._ask, READ_TIMEOUT_S), request, READ_TIMEOUT_S, previous_ns, {})
         self._now = asyncio.get_running_loop().time
         self._sent_at = self._progressed_at = self._now()
@@ -54,9 +78,7 @@ class Following:
                 try:
                     await self._follow(receive, ended)
                 except FencepostError as error:
-                    # EventSource gives up for good on any status but 200. A reader that resumes must get that only if
-                    # another try cannot help.
-                    if not (self._has_begun or (self._is_resumed and error.outcome is not Outcome.REFUSED)):
+                    if not self._has_begun:
                         raise
                     await self._end_with(error)
         except FencepostError as error:
@@ -81,7 +103,7 @@ class Following:
             async with asyncio.timeout(_FAREWELL_S):
                 # After half an event, the reader could not parse this one. It learns the cause when it resumes.
                 if not self._is_torn:
-                    await self._write(b"event: problem\ndata: %s\n" % log_problem(error, cursor=self._cursor).body)
+                    await self._write(_PROBLEM % log_problem(error, cursor=self._cursor).body)
                 await self._send({"type": "http.response.body", "body": b""})
 
     async def _pump(self) -> None:
@@ -108,7 +130,7 @@ class Following:
 
     async def _write(self, data: bytes) -> None:
         if not self._has_begun:
-            self._has_begun, data = True, b"retry: 1000\n\n" + data
+            self._has_begun, data = True, _RETRY + data
             await self._send({"type": "http.response.start", "status": 200, "headers": _HEADERS})
         self._is_torn = True
         for start in range(0, len(data), _PART_BYTES):

@@ -118,6 +118,21 @@ async def test_a_node_without_a_leader_ends_its_streams_in_a_way_that_lets_a_bro
         assert (await refused(http)).status_code == 503
         async with following(http, last) as events:
             assert await ending(events) in ("NO_LEADER", "NO_ENDPOINT")
+        http.headers["Cache-Control"] = "no-cache"  # Only this shows an EventSource that has had no event yet.
+        async with following(http, stream="quiet") as events:
+            assert await ending(events) in ("NO_LEADER", "NO_ENDPOINT")
+
+
+@pytest.mark.parametrize(
+    ("module", "limit", "code"), [(backend, "REQUESTS_MAX", "BUSY"), (followers, "FOLLOWERS_MAX", "TOO_MANY_FOLLOWERS")]
+)
+async def test_a_browser_that_reconnects_to_a_full_node_tries_again(monkeypatch, module, limit, code):
+    async with served() as (_, http):
+        await append(http, data=1)
+        last = (await read(http))["records"][0]["position"]
+        monkeypatch.setattr(module, limit, 0)
+        async with following(http, last) as events:
+            assert await ending(events) == code
 
 
 @asynccontextmanager
