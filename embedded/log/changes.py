@@ -56,6 +56,8 @@ class Begin(Struct, tag="begin", array_like=True):
     name: Name
     at_end: bool
     incarnation: Offset
+    declared: list[Name]
+    """All deliveries of the proposing node. If the log has another, this one may be that under a new name."""
 
 
 class Advance(Struct, tag="advance", array_like=True):

@@ -71,7 +71,8 @@ class Deliveries:
         incarnation = self.incarnation - bool(self.server.hold.hold)
         for name, settings in self.declared.items() if self.machine.state is not None else ():
             if name not in self.rows:
-                await self.node.propose(Begin(name, settings.start == "next", incarnation), timeout_s=timeout_s)
+                change = Begin(name, settings.start == "next", incarnation, sorted(self.declared))
+                await self.node.propose(change, timeout_s=timeout_s)
 
     async def run(self) -> None:
         term = 0

@@ -18,7 +18,7 @@ class Delivery(NamedTuple):
     offset: int
     """The records up to here have become commands, or were passed over."""
     incarnation: int
-    """The latest incarnation for which it may run. It is 0 if the delivery was deleted, and has come back."""
+    """The latest incarnation for which it may run. It is 0 if it has come back after a deletion, or may be renamed."""
     round_incarnation: int
     """The incarnation in which the current round began."""
     is_deleted: bool
@@ -54,7 +54,9 @@ def apply(db: Connection, change: DeliveryChange) -> Position:
     match change:
         case Begin() if row is None or (row.is_deleted and change.at_end):
             offset, rounds = head.last if change.at_end else head.first - 1, row.rounds if row else [(0, 0)]
-            row = Delivery(offset, change.incarnation, change.incarnation, False, rounds)
+            # Under a new name the commands get new ids, so no resource would recognise the records as repeats.
+            left = {its for its, each in deliveries_of(db).items() if not each.is_deleted} - {*change.declared}
+            row = Delivery(offset, 0 if left else change.incarnation, change.incarnation, False, rounds)
         case Begin() if row.is_deleted:  # Only an operator knows whether its target still has the earlier records.
             row = row._replace(offset=max(row.offset, head.first - 1), incarnation=0, is_deleted=False)
         case _ if row is None or row.is_deleted:

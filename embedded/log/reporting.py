@@ -107,9 +107,12 @@ def _of_delivery(site: Deliveries, name: str) -> tuple[Severity, str, str, str] 
         remedy = f"declare it on every node; if it is gone for good:  {suggested('delivery delete', name)}"
         return Severity.DEGRADED if row.offset < site.last else Severity.ATTENTION, "undefined", message, remedy
     elif row.incarnation < site.incarnation:
-        why = "its resource may have had records that a restore has lost" if row.incarnation else "it was once deleted"
+        why, remedy = "its resource may have had records that a restore has lost", ""
+        if not row.incarnation:
+            why = "it was once deleted, or has replaced another delivery, so its resource may have had its records"
+            remedy = "if it is only renamed, give it its earlier name again; "
         pause = suggested("resource pause", site.declared[name].resource)
-        remedy = f"to go on after offset {row.offset}:  {suggested('delivery confirm', name)}; "
+        remedy += f"to go on after offset {row.offset}:  {suggested('delivery confirm', name)}; "
         remedy += f"to make a projection anew:  {pause}, and then:  {suggested('delivery rebuild', name)}"
         return Severity.DEGRADED, "restored", f"it waits, because {why}", remedy
     if running is None or (row is not None and _offset_of(site, name) >= site.last):

@@ -265,6 +265,33 @@ async def test_a_removed_delivery_is_a_finding_until_it_is_deleted_and_waits_if_
         assert (target.offsets, await findings_in(cluster)) == ([1, 2, 3], {})
 
 
+@pytest.mark.parametrize("start", ["first", "next"])
+@simulated
+async def test_a_renamed_delivery_repeats_nothing_and_goes_on_under_its_earlier_name(start):
+    async with delivering_to(target := Target(), 1) as cluster, cluster.client() as client:
+
+        async def release(name):
+            await cluster.stop("n1")
+            target.outbox._deliveries.clear()
+            target.outbox.deliver(target.effect, name=name, start=start)
+            await cluster.start("n1")
+            await fill(log, 1)
+            await pass_time(2)
+
+        await fill(log := client.log(Moved), 2)
+        await pass_time(1)
+        await release("renamed")
+        assert target.offsets == [1, 2]
+        assert "earlier name" in (await findings_in(cluster))["delivery", "renamed", "restored"].remedy
+        await release("target")
+        await log.delete_delivery("renamed")
+        assert (target.offsets, await findings_in(cluster)) == ([1, 2, 3, 4], {})
+        await release("new")
+        await log.confirm_delivery("new")
+        await pass_time(2)
+        assert target.offsets == ([1, 1, 2, 2, 3, 3, 4, 4, 5] if start == "first" else [1, 2, 3, 4, 5])
+
+
 @simulated
 async def test_before_the_upgrade_a_delivery_is_a_finding_and_retention_waits_for_it(monkeypatch):
     monkeypatch.setattr(levels, "SUPPORTED_LEVEL", 8)
