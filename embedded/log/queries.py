@@ -9,6 +9,7 @@ from sqlite3 import Connection
 from typing import NamedTuple
 
 from ...api.records import PAGE_BYTES, PAGE_RECORDS, LogInfo, ReadRecords, RecordPage, StoredRecord
+from ...base.errors import CommandInvalid
 from .delivery_rows import deliveries_of
 from .streams import MILESTONE, Glimpse, Stream, Tip, links_in
 from .tables import STEP_BYTES, STEP_RECORDS, Head, chunk_at, has_version_2, head_of, is_restored, records_from, time_of
@@ -16,6 +17,7 @@ from .tables import STEP_BYTES, STEP_RECORDS, Head, chunk_at, has_version_2, hea
 _RECORD_BYTES = 45
 """The size of a record in a reply, without its data and its stream's name."""
 _NO_TIP = Tip(0, 0)
+A_CURSOR_EACH = "give each consumer a cursor of its own"
 
 
 class Limits(NamedTuple):
@@ -36,6 +38,8 @@ def find(request: ReadRecords, incarnation: int, glimpse: Callable[[], Glimpse],
     if request.cursor and not request.start:
         for row in db.execute("SELECT * FROM cursors WHERE name = ?", (request.cursor,)).fetchall():
             after, restored = row[1], is_restored(row, incarnation)
+            if has_version_2(db) and row[3] not in ("", request.stream):
+                raise CommandInvalid(shared_cursor(row[0], row[3]), next_step=A_CURSOR_EACH)
     # An earlier time must not hide that ``start`` is truncated.
     since = _offset_at(db, head, request.since_ns) if request.since_ns > head.truncated_ns else 0
     if not request.stream:
@@ -56,6 +60,10 @@ def find(request: ReadRecords, incarnation: int, glimpse: Callable[[], Glimpse],
     previous_ns = time_of(db, head, before.offset) if before.offset else 0
     page = RecordPage(gone.version + 1, stream.tip.version, start, previous_ns, [], incarnation, restored)
     return Found(page, stream.tip)
+
+
+def shared_cursor(name: str, stream: str) -> str:
+    return f"cursor {name!r} belongs to stream {stream!r}, and has passed records of other streams without reading them"
 
 
 def _offset_at(db: Connection, head: Head, time_ns: int) -> int:

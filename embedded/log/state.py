@@ -8,9 +8,11 @@ from msgspec.msgpack import encode
 from xxhash import xxh3_64_intdigest as hash_of
 
 from ...api.records import Append, Appended, AppendStatus
+from ...base.errors import ProposalRejected
 from . import delivery_rows, first_version, tables
 from .changes import Appends, Change, Convert, DeliveryChange, Position, SetCursor, Truncate, in_second_form
 from .ids import AppendIds, Earlier
+from .queries import A_CURSOR_EACH, shared_cursor
 from .streams import Stream, Tips
 
 _APPENDED = AppendStatus.APPENDED
@@ -46,6 +48,9 @@ class State:
 
     def _set_cursor(self, change: SetCursor) -> Position:
         db, version = self._db, 0
+        for (stream,) in db.execute("SELECT stream FROM cursors WHERE name = ?", (change.name,)).fetchall():
+            if stream and change.stream not in ("", stream):
+                raise ProposalRejected(f"{shared_cursor(change.name, stream)}; {A_CURSOR_EACH}")
         if (position := tables.set_cursor(db, change)).offset is not None and not change.confirms:
             if change.stream:
                 first = tables.head_of(db).first

@@ -7,7 +7,15 @@ from contextlib import aclosing
 
 import pytest
 
-from fencepost import CommandInvalid, Credentials, LogRewound, PermissionDenied, SyncClient, TransportError
+from fencepost import (
+    CommandInvalid,
+    Credentials,
+    LogRewound,
+    PermissionDenied,
+    ProposalRejected,
+    SyncClient,
+    TransportError,
+)
 from fencepost.api.credentials import CreateToken
 from fencepost.api.records import SaveCursor
 from fencepost.base.principal import make_token, token_hash
@@ -160,6 +168,20 @@ async def test_a_restore_stops_a_consumer_in_the_middle_of_its_page(tmp_path):
         await asyncio.sleep(0)
         await asyncio.wait(savers())
         assert (await outcomes(anext(records)), await saved(cluster)) == ([LogRewound], None)
+
+
+@pytest.mark.parametrize("place", ["client", "follower"])
+@simulated
+async def test_the_cursor_of_one_stream_lets_no_other_consumer_skip_its_records(place):
+    async with used_from(place) as (_, log):
+        await log.append(b"t1", b"t2", b"s1", b"s2", b"t3", stream=["t", "t", "s", "s", "t"])
+        early = log.follow(stream="t", cursor="c", save=True)
+        await anext(early)
+        async with aclosing(log.follow(stream="s", cursor="c", save=True)) as records:
+            await take(records, 2)
+        others = [anext(log.follow(stream=each, cursor="c")) for each in ("t", None)]
+        assert await outcomes(*others, take(early, 3)) == [CommandInvalid, CommandInvalid, ProposalRejected]
+        assert (await anext(log.follow(stream="s", cursor="c"))).data == b"s2"
 
 
 @simulated
