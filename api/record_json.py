@@ -1,11 +1,12 @@
 """The JSON form of a log's records, which HTTP and deliveries use."""
 
+import dataclasses
 from typing import Any
 
 import msgspec
 
 from ..base import values
-from .proposals.codec import Codec, MsgpackCodec
+from .proposals.codec import Codec, MsgpackCodec, fields_of
 
 _MSGPACK_CONTAINERS = frozenset([*range(0x80, 0xA0), *range(0xDC, 0xE0)])
 """The first bytes of msgpack's maps and arrays. No JSON text begins with one of them."""
@@ -45,6 +46,25 @@ class JsonForm:
         if self._codec is None or self._record_type is bytes:
             return text
         try:
-            return self._codec.encode(values.typed_decoder(self._record_type).decode(text))
+            record = values.typed_decoder(self._record_type).decode(text)
+            if (fields := fields_of(self._codec, in_models=True)) and (lost := fields.unknown_in(values.parse(text))):
+                raise ValueError(f"the type has no field {', '.join(map(repr, sorted(lost)))}")
+            _set_defaults(record)
+            return self._codec.encode(record)
         except Exception as error:  # A model's validators may raise anything.
             raise ValueError(str(error)) from error
+
+
+def _set_defaults(record: object) -> None:
+    """msgspec leaves a dataclass's default on the class, and then does not encode it. SQL and HTTP would miss it."""
+    waiting: list[Any] = [record]
+    for each in waiting:
+        if isinstance(each, dict | list | tuple | set | frozenset):
+            waiting += each.values() if isinstance(each, dict) else each
+        elif isinstance(each, msgspec.Struct):
+            waiting += msgspec.structs.astuple(each)
+        elif dataclasses.is_dataclass(each):
+            for field in dataclasses.fields(each):
+                if hasattr(each, field.name):
+                    waiting.append(getattr(each, field.name))
+                    object.__setattr__(each, field.name, waiting[-1])

@@ -47,6 +47,10 @@ class Fields:
         """The fields of the MessagePack ``data`` that decoding drops."""
         return {path for path, use in self._uses(data) if use is _Use.UNKNOWN}
 
+    def unknown_in(self, value: object) -> set[str]:
+        """The same for data that was decoded without a type."""
+        return {path for path, use in self._walk(self.root, value, "") if use is _Use.UNKNOWN}
+
     def dispensable(self, data: bytes) -> list[str]:
         """The fields of ``data`` that can be dropped without changing what this version of the type decodes."""
         uses = self._uses(data)

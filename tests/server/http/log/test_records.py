@@ -7,6 +7,7 @@ from datetime import UTC, datetime
 from functools import partial
 
 import msgspec
+import pydantic
 import pytest
 
 from fencepost import Outbox, Record
@@ -26,6 +27,34 @@ pytestmark = pytest.mark.slow
 @dataclass
 class Moved:
     cents: int
+
+
+@dataclass
+class Fee:
+    cents: int = 30
+
+
+@dataclass
+class Paid:
+    fees: list[Fee]
+    currency: str = "EUR"
+
+
+class PaidModel(pydantic.BaseModel):
+    fees: list[Fee]
+    currency: str = "EUR"
+
+
+@pytest.mark.parametrize("kind", [Paid, PaidModel])
+async def test_a_typed_log_drops_no_field_of_a_record_and_stores_its_defaults(kind):
+    async with served(log={"record_type": kind}) as (_, http):
+        refused = await append(http, data={"fees": [{"cent": 5}], "curency": "JPY"})
+        assert problem(refused) == (400, "COMMAND_INVALID")
+        assert "no field 'curency', 'fees[].cent'" in refused.json()["detail"]
+        await append(http, data={"fees": [{}]})
+        assert [each["data"] for each in (await read(http))["records"]] == [
+            {"fees": [{"cents": 30}], "currency": "EUR"}
+        ]
 
 
 async def test_a_follower_appends_all_or_none_with_streams_expectations_and_keys():
