@@ -287,7 +287,6 @@ LIMITS = {
             "Sources: due commands per lane, once the resource has half of its number",
             "Due rows wait; the limit grows as the lane finishes commands",
         ),
-        ("outbox.state.backlog:COMMAND_BYTES", "Sources: payload that counts as one more command", ""),
         (
             "sources.window:SCHEDULED_SHARE",
             "Sources: share of the allowance for scheduled commands, or for those behind them",
@@ -312,11 +311,9 @@ LIMITS = {
     ],
     "The client port": [
         ("transport.listener:UNANSWERED_MAX", "Unanswered requests per connection", "BUSY"),
-        ("transport.forwarded:NODE_CONNECTIONS_EXTRA", "Further connections, for other nodes' own requests", "BUSY"),
         ("transport.server:HANDSHAKES_MAX", "Unfinished handshakes", "One is disconnected"),
         ("transport.tls.server:HANDSHAKE_BYTES_MAX", "TLS handshake, on any port", "Disconnected"),
         ("transport.tls.server:HANDSHAKE_SHARE", "Share of time for strangers' TLS, per port", "They wait"),
-        ("transport.wire.framing:HANDSHAKE_BODY_BYTES_MAX", "Frame before the handshake", "Disconnected"),
         ("transport.wire.framing:BODY_BYTES_MAX", "Frame after the handshake", "The request fails"),
         ("api.resources:CANDIDATES_MAX", "Payloads in one `resource.bind`", "COMMAND_INVALID"),
         ("api.handlers.binding:CALLS_MAX", "Calls of `resource.bind` at once", "BUSY"),
@@ -337,14 +334,10 @@ LIMITS = {
     "The peer port": [
         ("transport.peers.link:PeerLimits.connections_max", "Connections, including handshakes", ""),
         ("transport.wire.codec:CHUNK_BYTES_MAX", "Largest `snapshots.chunk`", "CONFIG_INVALID"),
-        ("transport.peers.link:PeerLimits.connect_timeout_s", "Connecting and the handshake, at least", "Retried"),
-        ("transport.peers.link:PeerLimits.ping_s", "Silence on a link", "Pinged"),
-        ("transport.peers.link:PeerLimits.missed_pings_max", "Missed pings in a row, at least", "Disconnected"),
     ],
     "Storage": [
         ("storage.directory.reserve:RESERVE_BYTES", "Reserve for a full disk", "STORAGE_FULL"),
         ("storage.shortage:LOOP_WAIT_S", "The event loop's wait for a file descriptor", "STORAGE_FAILED"),
-        ("storage.log.records:MAX_BODY_BYTES", "One record", ""),
     ],
     "The process and its resources": [
         ("server.process.stderr:QUEUED_BYTES_MAX", "Log output waiting for its reader", "Oldest lines dropped"),
@@ -381,47 +374,12 @@ LIMITS = {
             "New ones are not refused",
         ),
         ("raft.node.apply.verdicts:LISTED_MAX", "Abandoned proposals listed", "Only counted"),
-        ("embedded.last_snapshot:WRITE_S", "Writing a stop's snapshot", "As after a crash"),
-        (
-            "machines.replays.first_results:RESULT_BYTES_MAX",
-            "Result that a replay is compared with",
-            "Only whether it was applied",
-        ),
-        ("machines.hosts.disk.reads:THREADS_MAX", "Queries that run at once", "They wait"),
         ("machines.hosts.disk.reads:STUCK_S", "Time that a query runs on without its caller", "A finding"),
         ("machines.hosts.disk.reads:ORPHANS_MAX", "Such queries on one node", "No query begins; not ready"),
-        ("server.closing:CAUSE_LENGTH_MAX", "Characters of a failure that the ports tell", "Cut"),
         ("raft.node.copies:IDLE_NS", "Time that a copy waits for its receiver", "It starts over"),
         ("machines.hosts.disk.intake:MARGIN_BYTES", "Room that a received copy must leave", "It waits"),
-        (
-            "machines.hosts.disk.upkeep:QUERIES_WAIT_S",
-            "Wait of a rewritten file for queries",
-            "It is discarded",
-        ),
         ("machines.sqlite.writer:VARIABLES_MAX", "Parameters of a proposal's SQL statement", "It is rejected"),
         ("machines.sqlite.rewriting:SPARE_BYTES", "Room that a rewrite leaves free", "The old file stays"),
-        (
-            "machines.verdicts.stalling:REWRITE_LAG_NS",
-            "Lag of a leader that rewrites or runs `apply` alone",
-            "It hands over",
-        ),
-        ("machines.hosts.lag:LAG_TIMEOUTS", "Election timeouts that a machine may lag", "Not ready"),
-        (
-            "machines.verdicts.decider:PATIENCE_TIMEOUTS",
-            "Election timeouts of waiting for a vote",
-            "Decided without it",
-        ),
-        (
-            "machines.verdicts.decider:TIE_TIMEOUTS",
-            "The same, if it could break a tie",
-            "The leader's outcome stands",
-        ),
-        (
-            "machines.verdicts.rejoining:HOLD_TIMEOUTS",
-            "Election timeouts for which proposals wait while most voters take a copy",
-            "The others go on",
-        ),
-        ("machines.verdicts.scans:SCAN_EVERY_NS", "Time between the starts of two scans", ""),
         (
             "machines.sqlite.written:VALUE_LENGTH_MAX",
             "Length of a value that is compared when it is written",
@@ -435,16 +393,13 @@ LIMITS = {
         ("embedded.log.machine:MARGIN_BYTES_MIN", "Least free space that appends leave, beside the WAL", "LOG_FULL"),
         ("embedded.log.machine:MARGIN_BYTES_MAX", "That space on a volume of 4 GiB or more", "LOG_FULL"),
         ("embedded.log.tables:CURSORS_MAX", "Cursors", "PROPOSAL_REJECTED"),
-        ("api.records:PAGE_RECORDS", "Records in a page", "The next page"),
         ("api.handlers.records:FOLLOWERS_MAX", "Followers in clients", "TOO_MANY_FOLLOWERS"),
         ("api.handlers.records:CALLS_MAX", "Other calls of clients that wait on a node", "BUSY"),
         ("api.handlers.records:APPENDING_BYTES_MAX", "Records of those calls", "BUSY"),
         ("embedded.log.delivering:READ_AHEAD", "Open commands of a delivery, 4 KiB each", "Its records wait"),
-        ("embedded.log.reporting:CURSORS_SHOWN", "Cursors in a status and in metrics", "Those that lag least go"),
     ],
     "Clients and the command line": [
         ("client.endpoints:ENDPOINTS_MAX", "Endpoints per client", ""),
-        ("sources.guards.scripts:IDLE_TIMEOUT_S", "Idle time in a guarded PostgreSQL transaction", "Session ended"),
         ("cli.input_files:RECORD_CHARACTERS_MAX", "Characters in an input record", "Refused"),
         ("cli.bulk.formats:HEADER_CHARACTERS_MAX", "Characters in a CSV header", "Refused"),
         ("cli.bulk.workbook:UNPACKED_BYTES_MAX", "Unpacked size of a workbook", "Refused"),
@@ -452,7 +407,6 @@ LIMITS = {
         ("outbox.state.replacement:REPLACEMENTS_MAX", "Replacements in a row for one id", "Refused"),
         ("cli.bulk.results:CELL_CHARACTERS_MAX", "Characters of a result or error in a CSV results file", "Cut"),
         ("cli.bulk.summary:PROBLEMS_MAX", "Problems, or skipped rows, listed in a bulk summary", "Only counted"),
-        ("testing.checkers.history_file:PROBLEMS_SHOWN", "Problems listed per history file", ""),
     ],
 }
 """The limits, grouped by heading. Each has the constant's location, what it limits, and what happens beyond it."""

@@ -26,6 +26,8 @@ from .tree import ROOT
 
 MODULES = ("fencepost", "fencepost.guards", "fencepost.testing", "fencepost.plugin")
 WIDTH = 100
+_MODELS = {"SyncLeader": "Leader", "PythonResource": "Resource"}
+"""Classes that follow another one without deriving from it. The members that both have are described once."""
 _SELF_EVIDENT = {"__init__", "__new__", "__call__"}
 
 Function = ast.FunctionDef | ast.AsyncFunctionDef
@@ -170,6 +172,8 @@ def _original(cls: type, member: Definition) -> tuple[str, str] | None:
     """The class that has already described this member with the same parameters, and what the docstring adds."""
     stated = re.fullmatch(rf"As (?::\w+:)?`+(?:~[\w.]*\.)?(\w+)\.{member.name}`+(\..*|,.*)", member.doc, re.DOTALL)
     public = {name: value for module in MODULES for name, value in _exports(module)}
+    if (model := _MODELS.get(cls.__name__)) and member.name in _members(public[model]):
+        return model, ""
     if stated:
         name, added = stated[1], member.doc if stated[2] != "." else ""
         other = _members(public[name]).get(member.name)
