@@ -139,7 +139,7 @@ def page() -> Iterator[str]:
     yield "# Python API\n"
     yield "These are all the public names, by task. They are in `fencepost`, unless their section names a module."
     yield "Members and constructors that are not listed here may change in any release. A `Duration` is seconds"
-    yield "or a `timedelta`, and `timeout_s=None` is short for `timeout_s: Duration | None = None`.\n"
+    yield "or a `timedelta`, as every `timeout_s=None` takes. Within a class, an optional parameter's type is given once.\n"
     yield "".join(f"- [{task.title}](#{task.title.lower().replace(' ', '-')})\n" for task in TASKS)
     for task, names in sections():
         yield f"## {task.title}\n"
@@ -194,7 +194,7 @@ def _entry(module: str, name: str) -> Iterator[str]:
     else:
         plain = name.removesuffix("_async")
         if isinstance(definition.node, Function) and not _is_async_twin(definition, _find(module, plain)):
-            yield _signature(name, definition.node)
+            yield _signature(name, definition.node, set())
         yield _markdown(definition.doc)
 
 
@@ -205,6 +205,7 @@ def _is_async_twin(function: Definition, plain: Definition) -> bool:
 
 def _class(module: str, cls: type, definition: Definition) -> Iterator[str]:
     path = f"{module}.{cls.__name__}"
+    known: set[str] = set()
     members = {name: each for name, each in _members(cls).items() if not _is_plumbing(f"{path}.{name}")}
     constructors = [members.pop(name).node for name in ("__new__", "__init__") if name in members]
     if issubclass(cls, BaseException):
@@ -215,7 +216,7 @@ def _class(module: str, cls: type, definition: Definition) -> Iterator[str]:
         members = {name: each for name, each in members.items() if each.doc}
     else:
         if constructors and not _is_plumbing(f"{path}()"):
-            yield _signature(cls.__name__, constructors[0], returns=False)
+            yield _signature(cls.__name__, constructors[0], known, returns=False)
         yield _markdown(definition.doc)
     if cls is NodeSettings:
         members |= _settings_of_the_file(members)
@@ -232,7 +233,7 @@ def _class(module: str, cls: type, definition: Definition) -> Iterator[str]:
     for name, each in methods.items():
         yield f"#### {cls.__name__}.{name}\n"
         if name not in originals and not _is_async_twin(each, methods[name.removesuffix("_async")]):
-            yield _signature(name, each.node)
+            yield _signature(name, each.node, known)
         yield _markdown(each.doc)
 
 
@@ -263,14 +264,18 @@ def _field(name: str, member: Definition) -> str:
     return f"- `{shown}`" + (f". {' '.join(_markdown(doc).split())}" if doc else "")
 
 
-def _signature(name: str, node: Function, *, returns: bool = True) -> str:
+def _signature(name: str, node: Function, known: set[str], *, returns: bool = True) -> str:
+    """``known`` collects the parameters whose types have been printed."""
     arguments = node.args
     positional = [*arguments.posonlyargs, *arguments.args]
     defaults = [None] * (len(positional) - len(arguments.defaults)) + arguments.defaults
 
     def shown(argument: ast.arg, default: ast.expr | None) -> str:
         text = ast.unparse(argument) + (f" = {ast.unparse(default)}" if default else "")
-        return "timeout_s=None" if text == "timeout_s: Duration | None = None" else text
+        if default and (text in known or text == "timeout_s: Duration | None = None"):
+            return f"{argument.arg}={ast.unparse(default)}"
+        known.add(text)
+        return text
 
     parts = [
         shown(each, value) for each, value in zip(positional, defaults, strict=True) if each.arg not in ("self", "cls")
