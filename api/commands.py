@@ -39,7 +39,7 @@ class CommandSummary(Struct, kw_only=True):
     follows: str | None = None
     """If the command is a follow-up, the id of the command whose outcome it reports."""
     discardable: bool = False
-    """Whether it is a dead letter, or a failed command of a follow-up or delivery, which waits for an operator."""
+    """Whether it is a dead letter, or a failed follow-up, which waits for an operator."""
     replaced_by: str | None = None
     """The id of the command that has replaced this one."""
 
@@ -233,7 +233,7 @@ class RedriveCommand(CommandRequest):
 
 @change("command.discard", idempotent=False)
 class DiscardCommand(CommandRequest):
-    """Discard a dead letter, or the failed command of a follow-up or a delivery, permanently."""
+    """Discard a dead letter, or a failed follow-up, permanently."""
 
 
 class Dismissal(Struct):

@@ -123,8 +123,8 @@ class Deliverer:
         if admission.limits(resource) is None or admission.full_target((resource, self.settings.effect)):
             return 0, 0, 0
         if self._load > READ_AHEAD - BATCH_RECORDS:
-            pending, dead, failed = open_tables(self._server.machine, resource)
-            self._open = {at: load for at, load in self._open.items() if at in pending or at in dead or at in failed}
+            pending, dead = open_tables(self._server.machine, resource)
+            self._open = {at: load for at, load in self._open.items() if at in pending or at in dead}
             self._load = sum(self._open.values())
         return READ_AHEAD - self._load, *admission.room_in_first_half(resource)
 

@@ -22,7 +22,7 @@ _STEPS: list[tuple[Callable[..., ManyRequest], Callable[[CommandState], bool]]] 
 
 def open_tables(outbox: OutboxState, resource: str) -> list[dict[int, CommandRecord]]:
     """The resource's commands that stay in memory until they succeed, or until an operator gives them up."""
-    return [each.get(resource, {}) for each in (outbox.pending, outbox.dead, outbox.failed_follow_ups)]
+    return [each.get(resource, {}) for each in (outbox.pending, outbox.dead)]
 
 
 def open_commands(outbox: OutboxState, resource: str, name: str) -> Iterator[CommandRecord]:

@@ -123,8 +123,8 @@ def _of_delivery(site: Deliveries, name: str) -> tuple[Severity, str, str, str] 
         remedy = f"to go on without it:  {suggested('delivery skip', name)} {offset}"
         return Severity.DEGRADED, "undeliverable", f"record {offset} cannot become a command: {why}", remedy
     if running.waits_for_operator:
-        message = "it reads no further, because too many of its commands have failed or are dead letters"
-        return Severity.DEGRADED, "stalled", message, f"redrive or discard them; see:  {commands} --state failed"
+        message = "it reads no further, because too many of its commands are dead letters"
+        return Severity.DEGRADED, "stalled", message, f"redrive or discard them; see:  {commands} --state dead"
     limit_ns = server.settings.stall_after_ns
     if running.moved_ns is not None and server.loop.now() - running.moved_ns > limit_ns:
         why = running.trouble or ("its resource has no room" if row else "the log does not have version 2")

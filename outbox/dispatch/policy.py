@@ -11,6 +11,7 @@ from ..resource import AttemptOutcome, AttemptStatus, Guarantee
 from ..state.backlog_limits import Limits
 from ..state.codec import OutcomeRow
 from ..state.command_state import CommandState
+from ..state.delivery_ids import delivered
 from ..state.follow_ups import DROPPED
 from ..state.record import CommandRecord
 from ..state.revival import STORED_ANSWER
@@ -205,6 +206,9 @@ def judge(
         if SUPERSEDED in error and not doubtful and has_kept_its_place(command):
             # Its lane had gone on under another ``on_dead``. A failure would be final, but a dead letter can be
             # redriven once more, to the end of the lane.
+            verdict = AttemptVerdict.DEAD
+        elif not doubtful and delivered(command.operation_id):
+            # After a failure the stream would go on, and a redrive would then put this record after newer ones.
             verdict = AttemptVerdict.DEAD
     elif status == AttemptStatus.DOUBT:
         verdict = AttemptVerdict.IN_DOUBT

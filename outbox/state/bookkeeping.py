@@ -6,8 +6,8 @@ from ...base.levels import FIRST_ENDING_LEVEL
 from ...base.token import FencingToken
 from ...raft.core.entry import Entry
 from .command_state import CommandState
-from .delivery_ids import has_no_caller
 from .loss_table import CommandLoss
+from .on_end import has_no_caller
 from .record import AT_REST, FINAL, TERMINAL, CommandRecord, HistoryRow
 from .runs import note_run
 from .state import ActivationRecord, ElectionRecord, OutboxState

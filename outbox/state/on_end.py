@@ -3,6 +3,8 @@
 from collections.abc import Mapping
 from typing import NamedTuple
 
+from ...base.levels import FAILED_FOLLOW_UPS_LEVEL
+
 ENDINGS = ("succeeded", "failed", "dead", "cancelled", "in-doubt")
 """The states that can have a follow-up."""
 FOLLOW_UP_PREFIX = "on-end-"
@@ -56,3 +58,8 @@ def is_follow_up_id(operation_id: str) -> bool:
     """Whether the id is the follow-up prefix followed by 32 hexadecimal digits. Clients may not use such ids."""
     digits = operation_id[len(FOLLOW_UP_PREFIX) :]
     return operation_id.startswith(FOLLOW_UP_PREFIX) and len(digits) == 32 and not digits.strip("0123456789abcdef")
+
+
+def has_no_caller(operation_id: str, level: int) -> bool:
+    """Whether the command is a follow-up that, if it fails, stays until an operator has dealt with it."""
+    return level >= FAILED_FOLLOW_UPS_LEVEL and is_follow_up_id(operation_id)

@@ -9,7 +9,7 @@ from ...raft.core.entry import Entry
 from ...raft.core.level import SUPPORTED_LEVEL
 from .bookkeeping import expand
 from .command_state import CommandState
-from .delivery_ids import has_no_caller
+from .on_end import has_no_caller
 from .record import TERMINAL, CommandRecord
 from .related_ids import replacement_id
 from .state import OutboxState

@@ -134,8 +134,25 @@ async def test_deliveries_leave_half_of_a_small_limit_to_other_callers():
         assert target.offsets == sorted([*range(1, 51)] * 3)
 
 
+@pytest.mark.parametrize("is_final", [False, True])
 @simulated
-async def test_a_failed_record_is_a_finding_until_it_is_redriven_or_dismissed_and_too_many_stop_the_delivery(
+async def test_a_refused_record_holds_up_its_stream_so_that_a_redrive_keeps_the_order(is_final):
+    target = Target()
+    target.failure = lambda record: Permanent("404", final=is_final) if record.offset == 1 else None
+    async with delivering_to(target) as cluster, cluster.client() as client:
+        await fill(log := client.log(Moved), 4, streams=2)
+        await pass_time(2)
+        await cluster.restart(await cluster.leader(), hand_over=False)
+        await pass_time(5)
+        assert target.offsets == [2, 4]
+        target.failure = lambda record: None
+        await client.redrive(f"delivery:target:{(await log.read())[0].key}")
+        await pass_time(2)
+        assert ([each.offset for each in target.taken.values()], await findings_in(cluster)) == ([2, 4, 1, 3], {})
+
+
+@simulated
+async def test_a_refused_record_is_a_finding_until_it_is_redriven_or_discarded_and_too_many_stop_the_delivery(
     monkeypatch,
 ):
     monkeypatch.setattr(delivering, "READ_AHEAD", 2)
@@ -145,7 +162,7 @@ async def test_a_failed_record_is_a_finding_until_it_is_redriven_or_dismissed_an
         await fill(log := client.log(Moved), 4)
         await pass_time(2)
         found = await findings_in(cluster)
-        assert set(found) == {("resource", "target", "failed-follow-up"), ("delivery", "target", "stalled")}
+        assert set(found) == {("resource", "target", "dead"), ("delivery", "target", "stalled")}
         assert (target.offsets, found["delivery", "target", "stalled"].severity) == ([], Severity.DEGRADED)
         first, second = (f"delivery:target:{each.key}" for each in await log.read(limit=2))
         target.failure = lambda record: None
@@ -179,10 +196,10 @@ async def test_a_record_that_cannot_become_a_command_stops_the_delivery_until_it
 async def test_a_log_of_bytes_delivers_json_and_a_typed_clients_records_as_fields():
     async with delivering_to(target := Target(), 1, bytes) as cluster, cluster.client() as client:
         await client.log().append(b'{\n"cents": 5}')
-        await client.log().append(b"no JSON")
+        await client.log().append(b"no JSON", stream="other")
         await client.log(Moved).append(Moved(7))
         await pass_time(1)
-        assert list(await findings_in(cluster)) == [("resource", "target", "failed-follow-up")]
+        assert list(await findings_in(cluster)) == [("resource", "target", "dead")]
         assert [each.data for each in target.taken.values()] == [Moved(5), Moved(7)]
 
 
