@@ -139,7 +139,7 @@ def page() -> Iterator[str]:
     yield "# Python API\n"
     yield "These are all the public names, by task. They are in `fencepost`, unless their section names a module."
     yield "Members and constructors that are not listed here may change in any release. A `Duration` is seconds"
-    yield "or a `timedelta`, as every `timeout_s=None` takes. Within a class, an optional parameter's type is given once.\n"
+    yield "or a `timedelta`, as in each `timeout_s`. A class gives the type of an optional parameter once.\n"
     yield "".join(f"- [{task.title}](#{task.title.lower().replace(' ', '-')})\n" for task in TASKS)
     for task, names in sections():
         yield f"## {task.title}\n"
