@@ -19,6 +19,10 @@ class Uncalculated(str):
     """A workbook's formula, whose value no spreadsheet has saved."""
 
 
+class Merged(str):
+    """A workbook's empty cell, over which the sheet shows the value of a cell above."""
+
+
 def may_be_damaged(text: str) -> bool:
     """A quick test of all the cells of a row at once."""
     return "#" in text or "+" in text or ":" in text

@@ -82,6 +82,8 @@ class Layout:
     """The rows up to and including the header, without the ``RESULT_COLUMNS``. Empty for JSON."""
     id_at: int = 0
     is_workbook: bool = False
+    hidden: set[int] = field(default_factory=set)
+    """The lines that a workbook hides, for example with a filter."""
     is_results_file: bool = False
     rows: dict[int, str | list[str]] | None = None
     """By line number, the JSON text or the cells of the rows that have been read. None without a results file."""

@@ -33,8 +33,8 @@ class Source:
         self._start = stream.tell() if self.is_file else 0
         self._sheet = None
         if self.is_file and os.pread(stream.fileno(), len(ZIP_START), self._start) == ZIP_START:
-            self._sheet = read_workbook(stream, reading.sheet, stack)
             self.layout = Layout("utf-8", codecs.BOM_UTF8, is_workbook=True)  # Excel needs the mark in the results.
+            self._sheet, self.layout.hidden = read_workbook(stream, reading.sheet, stack)
         elif reading.sheet:
             raise UsageProblem("--sheet: only for a workbook that is given as @FILE; nothing was sent")
 

@@ -12,7 +12,7 @@ from ...base.errors import CommandInvalid
 from ...base.field_kinds import OTHERS, FieldKind
 from ...base.values import shown
 from .columns import Typed, Untyped, column_option, hidden_digits
-from .damage import Uncalculated, is_error_value, is_rounded, may_be_damaged
+from .damage import Merged, Uncalculated, is_error_value, is_rounded, may_be_damaged
 from .escapes import is_escaped, unescaped
 from .fields import NOT_UTF8, Fields, likeliest
 from .header import Header, tidied
@@ -77,7 +77,7 @@ class Table:
                 self._columns.append((at, Typed(names[at], kind, reading, is_strict=at in self._declared)))
         self._check_formats_apply(set(kinds.values()))
         self._faults: dict[int, Doubt] = {}
-        """The first damaged cell of each column."""
+        """The first damaged cell of each column, and under -1 the first hidden row."""
         self._is_file = is_file
         self._unusual: list[int] = []
         """The bounds of the ranges of lines in which some row may be no command."""
@@ -232,6 +232,9 @@ class Table:
         self._see_cells(lines, columns)
 
     def _see_cells(self, lines: Sequence[int], columns: Sequence[Sequence[str]]) -> None:
+        if line := min(self._layout.hidden.intersection(lines) - self._reading.keep_lines, default=0):
+            advice = f"unhide or delete all such rows, or for this one pass --keep-line {line} or --skip-line {line}"
+            self._faults.setdefault(-1, Doubt(f"the sheet hides this row, as a filter does: {advice}", line=line))
         for at, column in self._columns:
             column.see(lines, columns[at])
         for at in self._positions.values():
@@ -249,6 +252,8 @@ class Table:
             why = "which has lost its last digits in a spreadsheet; format the column as text, and enter them again"
         elif type(cell) is Uncalculated and at in self._used:
             why = "a formula without a saved value; recalculate the workbook in a spreadsheet, and save it"
+        elif type(cell) is Merged and at in self._used:
+            why = "because it is merged with the cell above; unmerge them, and give each row its own value"
         elif at not in self._used or declared == "text":
             return None
         elif is_error_value(cell):

@@ -6,16 +6,17 @@ import shlex
 import tempfile
 import warnings
 import zipfile
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack
 from datetime import date, datetime, time
 from decimal import ROUND_HALF_UP, Decimal
 from functools import lru_cache
 from itertools import batched
 from typing import IO, Any
+from xml.parsers import expat
 
 from ...base.errors import CommandInvalid
-from .damage import Uncalculated
+from .damage import Merged, Uncalculated
 from .layout import TextRow
 from .numbers import Exact, currency_of
 
@@ -29,10 +30,11 @@ _CONTROL = re.compile(r"_x(00[01][0-9A-Fa-f])_")
 """How a workbook stores a control character, such as a carriage return. openpyxl leaves it so."""
 _UNCALCULATED = (b'fullCalcOnLoad="1"', b'fullCalcOnLoad="true"', b"</f></c>", b"</x:f></x:c>")
 """A program that writes formulas saves 0 or nothing as their values, and leaves one of these marks."""
+_UNSEEN = (b"hidden=", b"mergeCell")
 
 
-def read_workbook(stream: IO[bytes], sheet: str, stack: ExitStack) -> Callable[[], Iterator[TextRow]]:
-    """Returns a function that iterates over the rows. Parsing is slow, so they wait in a temporary file."""
+def read_workbook(stream: IO[bytes], sheet: str, stack: ExitStack) -> tuple[Callable[[], Iterator[TextRow]], set[int]]:
+    """Returns a function that iterates over the rows, and the hidden lines. Parsing is slow, so rows wait in a file."""
     try:
         from openpyxl import load_workbook
     except ImportError:
@@ -49,8 +51,9 @@ def read_workbook(stream: IO[bytes], sheet: str, stack: ExitStack) -> Callable[[
             book = load_workbook(stream, read_only=True, data_only=_is_calculated(archive), keep_links=False)
             for each in book.worksheets:
                 each.reset_dimensions()  # Some programs state too few rows, and the others would be dropped.
-            texts = (list(map(_text, row)) for row in _chosen(book.worksheets, sheet).iter_rows())
-            for rows in batched(enumerate(texts, 1), 100, strict=False):
+            hidden, merged = _hidden_and_merged(chosen := _chosen(book.worksheets, sheet))
+            texts = ((line, _texts(row, merged.get(line, ()))) for line, row in enumerate(chosen.iter_rows(), 1))
+            for rows in batched(texts, 100, strict=False):
                 pickle.dump(rows, copy)
     except CommandInvalid:
         raise
@@ -65,18 +68,54 @@ def read_workbook(stream: IO[bytes], sheet: str, stack: ExitStack) -> Callable[[
         while copy.peek(1):
             yield from pickle.load(copy)
 
-    return read
+    return read, hidden
 
 
 def _is_calculated(archive: zipfile.ZipFile) -> bool:
-    for name in archive.namelist():
-        with archive.open(name) as part:
-            text = b""
-            while more := part.read(1 << 20):
-                text = text[-32:] + more
-                if any(mark in text for mark in _UNCALCULATED):
-                    return False
-    return True
+    return not any(_has_any(archive.open(name), _UNCALCULATED) for name in archive.namelist())
+
+
+def _has_any(part: IO[bytes], marks: tuple[bytes, ...]) -> bool:
+    with part:
+        text = b""
+        while more := part.read(1 << 20):
+            text = text[-32:] + more
+            if any(mark in text for mark in marks):
+                return True
+    return False
+
+
+def _hidden_and_merged(sheet: Any) -> tuple[set[int], dict[int, list[int]]]:
+    """The hidden lines, and by line the cells that are merged with one above. openpyxl's streaming tells neither."""
+    from openpyxl.utils import range_boundaries
+
+    hidden, merged, line = set[int](), dict[int, list[int]](), 0
+
+    def see(tag: str, attributes: dict[str, str]) -> None:
+        nonlocal line
+        if (tag := tag.rpartition(":")[2]) == "row":
+            line = int(float(attributes.get("r", line + 1)))
+            if attributes.get("hidden") in ("1", "true"):
+                hidden.add(line)
+        elif tag == "mergeCell":
+            column, top, _, bottom = range_boundaries(attributes["ref"])
+            for below in range((top or 1) + 1, min(bottom or line, line) + 1):
+                merged.setdefault(below, []).append((column or 1) - 1)
+
+    if _has_any(sheet._get_source(), _UNSEEN):
+        parser = expat.ParserCreate()
+        parser.StartElementHandler = see
+        with sheet._get_source() as part:
+            parser.ParseFile(part)
+    return hidden, merged
+
+
+def _texts(row: Iterable[Any], merged: Iterable[int]) -> list[str]:
+    texts = list(map(_text, row))
+    for at in merged:
+        texts += [""] * (at + 1 - len(texts))
+        texts[at] = texts[at] or Merged()
+    return texts
 
 
 def _chosen(sheets: list[Any], name: str) -> Any:

@@ -100,6 +100,27 @@ def test_rows_beyond_the_size_that_a_sheet_states_are_read():
         read(rewritten(workbook([["id"], ["a"]], May=[[], ["id"], ["b"]]), b'"A2:A3"', b'"A1"'))
 
 
+@pytest.mark.parametrize("hiding", [b'r="3" hidden="1"', b'hidden="true"'])
+def test_a_hidden_row_is_a_doubt_unless_it_is_no_command(hiding):
+    rows = [["id", "v", "payee"], ["r1", 5, "Ada"], ["r2", 7, "Bob"], ["r3", 9, "Cy"]]
+    data = rewritten(workbook(rows), b'<row r="3"', b"<row " + hiding)
+    assert "--skip-line 3" in read(data, {"v": "number"}).doubts[3]
+    assert read(data, {"v": "number"}, skip_lines={3}).column("v") == ["5", "9"]
+    assert read(data, {"v": "number"}, keep_lines={3}).column("v") == ["5", "7", "9"]
+    data = rewritten(
+        workbook([*rows[:2], [], *rows[2:], ["Total", 21]]), b'<row r="([36])"', rb'<row r="\1" hidden="1"'
+    )
+    assert read(data, {"v": "number"}).column("v") == ["5", "7", "9"]
+
+
+def test_a_cell_that_is_merged_with_the_one_above_is_a_doubt_if_the_effect_reads_it():
+    merged = b'</sheetData><mergeCells><mergeCell ref="A1:C1"/><mergeCell ref="C3:C4"/></mergeCells>'
+    rows = [["Payouts"], ["id", "v", "payee"], ["r1", 5, "Ada"], ["r2", 7]]
+    data = rewritten(workbook(rows), b"</sheetData>", merged)
+    assert "merged" in read(data, {"v": "number", "payee": "text"}).doubts[4]
+    assert read(data, {"v": "number"}).column("v") == ["5", "7"]
+
+
 def with_formula(rows, saved, *, is_marked):
     data = rewritten(workbook([["id", "v", "payee"], *rows]), b"</f><v ?(/>|></v>)", b"</f>" + saved)
     return data if is_marked else rewritten(data, b'fullCalcOnLoad="1"', b"")
