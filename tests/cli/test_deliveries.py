@@ -5,6 +5,7 @@ import pytest
 from fencepost import Log, Outbox
 from fencepost.testing import Cluster
 
+from ..embedded.log.support import restore
 from ..embedded.log.targets import Target
 from ..waiting import eventually_async
 from .log_shell import Shell, suggestion
@@ -82,3 +83,20 @@ def test_a_cluster_without_a_log_says_so(cluster):
     for line in ("delivery list", "delivery confirm a", "delivery rebuild a --yes"):
         result = run(*line.split(), "--endpoints", cluster.endpoints)
         assert (result.exit_code, result.stdout, "is not a Log" in result.stderr) == (7, "", True)
+
+
+async def test_the_dry_run_of_a_release_names_the_deliveries_that_would_go_on(tmp_path):
+    target = Target(kind=bytes)
+    async with Cluster(1, machine=Log, outbox=target.outbox, folder=tmp_path / "cluster") as cluster:
+        sh = Shell(cluster)
+        await sh("resource pause target")
+        await sh("record append a b c")
+        await cluster.nodes["n1"].backup(tmp_path / "backup")
+        await restore(cluster, tmp_path / "backup")
+        await sh("resource resume target")
+        assert "delivery" not in (await sh("cluster release --dry-run")).stdout
+        await sh("delivery confirm target")
+        listed = (await sh("cluster release --dry-run")).stdout
+        assert "delivery target is confirmed, and would go on with the records after offset 0" in listed
+        await sh("cluster release")
+        await reaches(sh, target=3)

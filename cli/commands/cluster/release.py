@@ -7,7 +7,7 @@ import click
 
 from ....api.hold import LISTED_MAX, RELEASE_TIMEOUT_S, DueCommand, ReleaseCluster, Released, SourceCheck
 from ....api.method import to_wire
-from ....api.status import GetStatus, Status
+from ....api.status import GetStatus, LogStatus, Status
 from ....base.errors import FencepostError, WrongState
 from ....base.holds import release_without
 from ....client.api import Client
@@ -45,18 +45,19 @@ _IN_USE = {
     "source's cancellations while it fails. Repeatable.",
 )
 def release(session: Session, dry_run: bool, limit: int, unchecked: tuple[str, ...]) -> None:
-    async def ask(client: Client) -> Released:
+    async def ask(client: Client) -> tuple[Released, LogStatus | None]:
         _refuse_several_clusters(await client.ask_all(GetStatus(), timeout_s=STATUS_TIMEOUT_S))
-        return await client.ask(ReleaseCluster(dry_run, limit, unchecked))
+        released = await client.ask(ReleaseCluster(dry_run, limit, unchecked))
+        return released, (await client.ask(GetStatus())).log if dry_run else None
 
-    body = session.run(ask, timeout_s=RELEASE_TIMEOUT_S)
+    body, log = session.run(ask, timeout_s=RELEASE_TIMEOUT_S)
     lines = [line for each in body.sources for line in _source(each)]
     if not body.was_held:
         lines.append("the cluster was released before")
     elif not body.sources:
         lines.append("the cluster has no source, so an old cluster that is still at work may go unnoticed")
     if body.was_held:
-        lines += _preview(body, unchecked) if dry_run else ["released"]
+        lines += _preview(body, log, unchecked) if dry_run else ["released"]
     session.render.show_text("ClusterRelease", {"dry_run": dry_run, **to_wire(body)}, lines)
 
 
@@ -83,13 +84,16 @@ def _source(check: SourceCheck) -> Iterator[str]:
     yield f"source {check.name} {progress}; {_IN_USE[check.in_use]}"
 
 
-def _preview(body: Released, unchecked: tuple[str, ...]) -> Iterator[str]:
+def _preview(body: Released, log: LogStatus | None, unchecked: tuple[str, ...]) -> Iterator[str]:
     yield f"commands that would start at once: {body.due:,}"
     yield from map(_command, body.commands)
     if body.due > len(body.commands):
         yield f"  and {body.due - len(body.commands):,} more; see --limit"
     if body.settled:
         yield f"commands that would not, because a source has their ending or cancellation: {body.settled:,}"
+    for name, delivery in log.deliveries.items() if log else ():
+        if delivery.resource and not delivery.restored:
+            yield f"delivery {name} is confirmed, and would go on with the records after offset {delivery.offset}"
     yield "a command that ends after the release also starts its follow-up"
     obstacles = body.obstacles()
     for each in obstacles:

@@ -22,7 +22,7 @@ export function hold(cluster, preview, showsAll) {
   const found = preview?.dry_run;
   return [
     h("section", { id: "release" }, h("h2", "What the release would start"),
-      found ? [summary(found, preview.checked_ns), due(found, showsAll)] : empty(whyUnknown(cluster, preview))),
+      found ? [summary(found, preview.checked_ns, cluster.log), due(found, showsAll)] : empty(whyUnknown(cluster, preview))),
     section("Checks that have not run", h("ul.card.summary.lines", { id: "unchecked" },
       unchecked(cluster, found).map((parts) => h("li", parts)))),
   ];
@@ -33,7 +33,8 @@ function whyUnknown({ leader }, preview) {
   return preview?.error ? `This is not known: ${shorten(preview.error)}` : "The leader is finding out…";
 }
 
-function summary({ due: number, settled, sources, shared = [] }, checkedNs) {
+function summary({ due: number, settled, sources, shared = [] }, checkedNs, log) {
+  const deliveries = Object.entries(log?.deliveries ?? {}).filter(([, each]) => each.resource && !each.restored);
   const obstacles = [...sources.filter((each) => each.obstacle), ...shared];
   return [
     obstacles.map(({ obstacle, remedy }) =>
@@ -42,6 +43,8 @@ function summary({ due: number, settled, sources, shared = [] }, checkedNs) {
       h("li", h("b", plural(number, "command")), " would start at once. ",
         "One that ends after the release also starts its follow-up. ", muted("Checked at ", time(checkedNs), ".")),
       settled > 0 && h("li", `${count(settled)} would not, because a source has their ending or cancellation.`),
+      deliveries.map(([name, { offset }]) => h("li", "Delivery ", code(name),
+        ` is confirmed, and would go on with the records after offset ${count(offset)}.`)),
       sources.map((each) => h("li", "Source ", code(each.name), ` ${progress(each)}; ${IN_USE.get(each.in_use)}.`))),
   ];
 }

@@ -13,7 +13,7 @@ from fencepost import Command, TlsSettings, Wait
 from fencepost.testing import Cluster
 
 from ....cli.log_shell import Shell
-from ....embedded.log.support import logs
+from ....embedded.log.support import logs, restore
 from ....embedded.log.targets import Target
 from ....machines.sqlite.support import add, make
 from ....transport.certificates import Pki
@@ -194,3 +194,16 @@ async def test_a_sqlite_machine_shows_its_version_size_and_last_comparison_and_n
         await fits_a_phone(page)
         await go(page, cluster, "records", node)
         await shows(page, "This cluster has no log")
+
+
+async def test_a_held_cluster_names_a_confirmed_delivery_among_what_its_release_would_start(page, tmp_path):
+    target = Target(kind=bytes)
+    async with log_of(outbox=target.outbox) as (cluster, _):
+        await Shell(cluster)("record append a")
+        await cluster.nodes["n1"].backup(tmp_path / "backup")
+        await restore(cluster, tmp_path / "backup")
+        await go(page, cluster, "cluster")
+        await shows(page, "would start at once", "#release")
+        assert "Delivery" not in await page.locator("#release").inner_text()
+        await Shell(cluster)("delivery confirm target")
+        await shows(page, "Delivery target is confirmed, and would go on", "#release")
