@@ -17,6 +17,7 @@ from .written import MODULUS
 _PLAIN = frozenset({type(None), bool, int, float, str, bytes})
 _FRAME_BYTES = 3
 _EXECUTE = sqlite3.Cursor.execute
+_set_text_factory = vars(sqlite3.Connection)["text_factory"].__set__
 _OTHER_ROWS = (
     "it has written other rows than on the leader; write only through db and its cursors, "
     "and keep the functions of on_connect deterministic"
@@ -191,7 +192,7 @@ def replay(db: Writer, script: Script) -> None:
         db._lacks_rowid = True  # Nobody asks for a rowid here, so the last one need not be reset.
         try:
             if (cursor := db.execute(sql, values)).description is not None:
-                cursor.fetchall()
+                _drain(db, cursor)
         except StorageError, MemoryError:
             raise
         except Exception as error:
@@ -204,3 +205,12 @@ def replay(db: Writer, script: Script) -> None:
                 raise NotReplayed(f"a statement works that has failed on the leader: {sql[:200]}")
     if db.compares and script.written not in (None, db.row_sum % MODULUS):
         raise NotReplayed(_OTHER_ROWS)
+
+
+def _drain(db: Writer, cursor: Cursor) -> None:
+    """Read the rows of ``RETURNING`` as bytes. The program may have left unread a text that Python cannot decode."""
+    _set_text_factory(db, bytes)
+    try:
+        cursor.fetchall()
+    finally:
+        _set_text_factory(db, str)

@@ -112,6 +112,7 @@ WRITES = {
     "no values": lambda db: db.execute("UPDATE t SET v = datetime('now')", {}),
     "a script": lambda db: db.executescript("CREATE TABLE u AS SELECT * FROM t; ALTER TABLE t ADD w; DELETE FROM t"),
     "unread RETURNING": lambda db: db.execute("INSERT INTO t (v) VALUES (1), (2), (3) RETURNING k").fetchone(),
+    "unread RETURNING of no text": lambda db: db.execute("UPDATE t SET v = 1 RETURNING CAST(x'ff' AS TEXT)"),
     "WITH": lambda db: db.execute("WITH old AS (SELECT 5) update t SET v = 'new' WHERE k IN old"),
     "WITH and DELETE": lambda db: db.execute("WITH old AS (SELECT 5) delete FROM t WHERE k IN old"),
     "WITH and INSERT": lambda db: db.execute("WITH one AS (SELECT 1) INSERT INTO t (k) SELECT * FROM one"),
