@@ -458,6 +458,7 @@ class WiredNode:
                 machines=self.transport.identities.machines,
                 is_connected=self.transport.identities.is_connected,
                 machine_version=lambda: self.directory.identity.machine_version,
+                stateless=lambda: self.verdicts.stateless() if self.verdicts else {},
             ),
             CredentialCalls(self.applier.cluster, self.levels),
             PauseCalls(

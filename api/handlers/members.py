@@ -42,6 +42,8 @@ class MemberCalls:
     machines: PeerMachines
     is_connected: Callable[[str], bool]
     machine_version: Callable[[], int]
+    stateless: Callable[[], Mapping[str, str]]
+    """The members that have no usable state, each with the reason."""
 
     @serves(AddMember)
     def add(self, request: AddMember, reply: Reply[MemberChange]) -> None:
@@ -171,8 +173,11 @@ class _MembershipChange:
     def next_step(self) -> None:
         calls, refusal = self._calls, self._refusal_of_machine()
         self._committing = refusal is None
-        if refusal is None:
-            self._loop.change_configuration([self._steps[self._done]], self._call.contained_sink(self))
+        step = self._steps[self._done]
+        if refusal is None and step.kind is ChangeKind.ADD_VOTER and (why := calls.stateless().get(self._node)):
+            self.refused(Refused(NotCaughtUp.code, "", f"{self._node} has no usable state: {why}"))
+        elif refusal is None:
+            self._loop.change_configuration([step], self._call.contained_sink(self))
         elif calls.is_connected(self._node) or calls.machines.handshakes[self._node] > self._handshakes:
             self._call.fail(refusal)
         elif self._loop.now() < self._last_try_ns:  # That process may have ended, and the right one may be starting.

@@ -108,13 +108,17 @@ class Verdicts:
     def _reports(self) -> dict[str, Report]:
         return self.decider.reports()
 
+    def stateless(self) -> dict[str, str]:
+        """The members that have no usable state, each with the reason. One that only lags has a state."""
+        return {node: each.reason for node, each in self.stalls.reports().items() if not each.reason.startswith(LAGS)}
+
     def stranded(self) -> Stranded | None:
         """None unless this leader waits for a copy of the state that no connected voter can give."""
         loop = self._site.loop
         if loop.raft.role is not Role.LEADER or loop.applier.condition.phase is not Phase.MISSING:
             return None
         voters, absent = self.members.voters(), self.members.disconnected()
-        stalled = [node for node, report in self.stalls.reports().items() if not report.reason.startswith(LAGS)]
+        stalled = self.stateless()
         present = [node for node in voters if node not in absent]
         reports = {node: each for node, each in sorted(self.decider.reports().items()) if node in present}
         if any(node not in stalled for node in present) or any(each.able for each in reports.values()):
