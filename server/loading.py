@@ -7,6 +7,7 @@ from ..base.logs import get_logger
 from ..leases.state.machine import CoordinationMachine
 from ..machines.hosts.missing import NoApplication
 from ..machines.shared_log import staging_of, state_machines
+from ..machines.verdicts.standing import StandingFile
 from ..outbox.state.machine import OutboxMachine
 from ..raft.node.apply.machines import Applier, PreparedState
 from ..storage.log.recovery import Recovered, Window
@@ -37,6 +38,7 @@ def load(ports: Ports, settings: Settings, undo: ExitStack | None = None) -> Loa
     directory, options = ports.directory, settings.options
     refuse_second_cluster(directory)
     if staging := staging_of(ports.machine):
+        StandingFile(directory, keeps_files=staging.keeps_files).require_owner(is_log=staging.applier.program.is_ours)
         staging.applier.program.require(directory.identity.machine_version, f"the log in {directory.path}")
     admit = staging.host.admit if staging else admit_all
     snapshot_store = FileSnapshotStore.open(directory, kept=settings.snapshots_kept, admit=admit)

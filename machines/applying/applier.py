@@ -107,8 +107,8 @@ class Orders(NamedTuple):
     rules: int = 0
     votes: bool = False
     abandoned: Mapping[int, Abandoned] = {}
-    premature: Collection[int] = ()
-    """The ``skip_entries`` that were meant for another incarnation, and so are ignored."""
+    unskipped: Collection[int] = ()
+    """The ``skip_entries`` to ignore, because they were meant for another incarnation, or have been applied before."""
     scans: Mapping[int, Scan] = {}
     is_silent: Callable[[int], bool] = lambda index: False
     """Whether the entry enqueued nothing when the cluster first applied it. Then it enqueues nothing here."""
@@ -351,14 +351,13 @@ class ProposalApplier[C, R]:
             reason = f"entry {entry.index} needs version {orders.rules} of the rules for apply; upgrade fencepost"
             raise CannotApply(reason, entry.index, reason, version=version, is_clean=True, copy_helps=False)
         # ``skip_entries`` does not skip a recorded entry, because every later one rests on it and would become void.
-        if (
-            orders.rules
-            and entry.index in self.skip_entries
-            and not (entry.index in orders.premature or self._recorded)
-        ):
-            reason = f"entry {entry.index} is {_SKIPPED}; list it on every node, or remove it if others have applied it"
-            raise CannotApply(reason, entry.index, "", version=version, is_clean=True)
-        return None
+        if not orders.rules or entry.index not in self.skip_entries:
+            return None
+        if entry.index in orders.unskipped or self._recorded:
+            _LOG.warning("skip_entries_ignored", entries=[entry.index], next_step="list only where the nodes stopped")
+            return None
+        reason = f"entry {entry.index} is {_SKIPPED}; list it on every node, or remove it if others have applied it"
+        raise CannotApply(reason, entry.index, "", version=version, is_clean=True)
 
     def _raise_version(self, entry: Entry, version: int, recalled: Executed | None) -> None:
         if version <= self.version:

@@ -92,7 +92,8 @@ class Checker(Part):
     def orders(self, index: int) -> tuple[Orders, int]:
         lookahead = self._lookahead
         admitted, last = lookahead.program_at(index)
-        is_usual = not self._known and lookahead.last_abandonment[0] < index
+        listed = self._staging.applier.skip_entries
+        is_usual = not (self._known or listed) and lookahead.last_abandonment[0] < index
         if is_usual and (usual := self._usual) and usual[0] is admitted:
             return usual[1], last
         rules, votes = (admitted.rules, admitted.votes) if admitted else (0, False)
@@ -100,7 +101,7 @@ class Checker(Part):
             rules=rules,
             votes=votes,
             abandoned=lookahead.abandoned_from(index),
-            premature=self._premature,
+            unskipped=self._premature.union(filter(self._is_mistyped, listed)) if listed else (),
             scans=lookahead.scans,
             is_silent=self._known.silence_up_to(index + PIECE_ENTRIES),
             knows_fields=bool(admitted and admitted.features and self._features.issuperset(admitted.features)),
@@ -109,6 +110,11 @@ class Checker(Part):
         if is_usual:
             self._usual = admitted, orders
         return orders, last
+
+    def _is_mistyped(self, index: int) -> bool:
+        """Whether some node has applied this entry, and this one has not stopped at it. Skipping would lose it."""
+        passed = max(self._lookahead.record.settled, self._staging.replays_to)
+        return index <= passed and index != self._file.standing.stopped_at
 
     def trial_orders(self) -> Orders:
         """The orders for a trial. Its entries will come after the whole log, so no verdict concerns them yet."""
@@ -204,6 +210,10 @@ class Checker(Part):
                 next_step="fencepost machine status",
                 exc_info=failure.__cause__,
             )
+        elif failure is not None and failure.error:
+            self._file.store(stopped_at=failure.index)
+        if self._file.standing.is_log is None and self._staging.applier.applied:
+            self._note_owner(batch)
         for index in self._lookahead.abandoned_from(first):
             if index not in orders.abandoned:  # The record has arrived during the batch.
                 self._abandoned(index)
@@ -213,6 +223,11 @@ class Checker(Part):
         is_cut = batch.digest is not None and batch.last_index < self._loop.raft.apply_reported
         if failure is not None or (self._owes_vote and not is_cut):
             self._vote()
+
+    def _note_owner(self, batch: Batch) -> None:
+        """Only a new proposal shows whose directory this is, because the wrong program may get through a replay."""
+        if batch.results and batch.last_index > self._staging.replays_to and not self._staging.held:
+            self._file.store(is_log=self._program.is_ours)
 
     def survives(self, failure: CannotApply) -> bool:
         admitted, _ = self._lookahead.program_at(failure.index)

@@ -5,6 +5,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
+from ...base.errors import ConfigurationError
 from ...base.logs import get_logger
 from ...outbox.health.node_facts import Drift, Overruled
 from ...storage.directory.formatting import MACHINE_STANDING
@@ -33,6 +34,10 @@ class Standing(msgspec.Struct, frozen=True, omit_defaults=True):
     """Whether another program may have written to the machine's file, and no scan has compared it since."""
     premature_skips: tuple[int, ...] = ()
     """The ``skip_entries`` that were given before this incarnation had such an entry."""
+    stopped_at: int = 0
+    """The last entry that has stopped the machine. ``skip_entries`` may discard it even if it was applied before."""
+    is_log: bool | None = None
+    """Whether the proposals in this directory are those of a ``Log``. None until the node has applied a new one."""
 
 
 def doubt_of(node: str, difference: str) -> str:
@@ -48,6 +53,15 @@ class StandingFile:
         self.standing = self._stored = found = msgspec.convert(stored, Standing)
         if stored.get("disputes"):  # Release 0.7.0 has stored this field where we now store ``overruled``.
             self.store(overruled=Overruled(found.differs_at, doubt_of(directory.node_id, found.difference)))
+
+    def require_owner(self, *, is_log: bool) -> None:
+        """Raises :class:`ConfigurationError`. Another program would take the proposals for a release gone wrong."""
+        if self.standing.is_log not in (None, is_log):
+            kinds = "a Log", "a state machine of the application's own"
+            raise ConfigurationError(
+                f"{self._directory.path} belongs to {kinds[is_log]}, and this node has {kinds[not is_log]}",
+                next_step="start that program here, or give this one another data_dir",
+            )
 
     def premature(self, skip_entries: frozenset[int], last_index: int) -> frozenset[int]:
         """The ``skip_entries`` to ignore. A restore reuses indexes, so an old setting would hit other commands."""

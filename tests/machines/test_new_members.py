@@ -7,10 +7,11 @@ import pytest
 
 from fencepost import Log, SqliteMachine
 from fencepost.api.members import AddMember, PromoteMember
-from fencepost.base.errors import ChangeRefused, NotCaughtUp
+from fencepost.base.errors import ChangeRefused, ConfigurationError, NotCaughtUp
 
 from ..embedded.upgrades import V1, V2, Fleet
 from .disk.support import Account, Files, pass_time, simulated
+from .verdicts.support import Stores, corrected, faulty
 
 pytestmark = pytest.mark.slow
 
@@ -167,3 +168,29 @@ async def test_a_cluster_takes_the_refused_node_once_its_voters_have_the_machine
         await fleet.deploy(PROGRAMS[MEMORY], "n1", "n2", "n3")
         await fleet.nodes["n1"].add_member("new", address)
         await fleet.nodes["new"].propose("a")
+
+
+@simulated
+async def test_a_learner_without_a_usable_state_is_promoted_only_once_it_has_one():
+    async with Stores(corrected) as fleet, fleet.client() as client:
+        await fleet.nodes["n1"].propose("tea")
+        await client.add_member("new", await start_new(fleet, fleet.release(faulty)), learner=True)
+        for _ in range(30):  # Its copies do not help, so it pauses for ever longer before the next.
+            await fleet.nodes["n1"].propose("Tea")
+            await pass_time(1)
+        with pytest.raises(NotCaughtUp, match="new has no usable state: entry"):
+            await client.ask(PromoteMember("new"), timeout_s=1)
+        await fleet.deploy(fleet.release(corrected), "new")
+        await client.ask(PromoteMember("new"))
+        assert await parts(fleet) == {"n1": "voter", "new": "voter"}
+
+
+@pytest.mark.parametrize(("usual", "other"), [(SQLITE, LOG), (MEMORY, LOG), (LOG, SQLITE)])
+@simulated
+async def test_a_log_and_another_machine_refuse_each_others_data_directory_and_leave_it_usable(usual, other):
+    async with fleet_of(usual) as fleet:
+        await write(fleet, usual)
+        with pytest.raises(ConfigurationError, match=f"n1 belongs to {LOG if usual == LOG else 'a state machine'}"):
+            await fleet.deploy(PROGRAMS[other], "n1")
+        await fleet.deploy(PROGRAMS[usual], "n1")
+        await write(fleet, usual)

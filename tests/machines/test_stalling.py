@@ -1,11 +1,12 @@
 """An entry that only some programs can apply never takes the cluster down. One that none can apply stops it."""
 
 import asyncio
+from contextlib import suppress
 
 import msgspec
 import pytest
 
-from fencepost import Busy, CommandInvalid, MachineTooOld, NoLeader, OutcomeUnknown
+from fencepost import Busy, CommandInvalid, FencepostError, MachineTooOld, NoLeader, OutcomeUnknown
 
 from ..embedded.upgrades import V1, V2, Fleet, Journal
 from ..waiting import eventually_async
@@ -117,6 +118,22 @@ async def test_a_command_that_fails_everywhere_stops_all_nodes_and_can_be_skippe
         await fleet.start()
         await fleet.nodes["n1"].propose(ADD)
         assert await fleet.lines("n2") == ["add"]
+
+
+@simulated
+async def test_a_command_that_was_applied_can_be_skipped_once_it_has_stopped_the_node():
+    async with Fleet(New) as fleet:
+        index = (await fleet.nodes["n1"].propose(RESET)).index
+        await fleet.stop("n1", hand_over=False)
+        fleet.programs["n1"] = Old
+        with suppress(FencepostError):
+            await fleet.start()
+        [error] = await fleet.failures()
+        assert f"skip_entries=[{index}]), which discards the proposal" in error.next_step
+        fleet._options["skip_entries"] = [index]
+        await fleet.start()
+        await fleet.nodes["n1"].propose(ADD)
+        assert await fleet.lines("n1") == ["add"]
 
 
 @simulated

@@ -48,7 +48,7 @@ class EmbeddedMachine[C, R](ProposalApplier[C, R]):
         if (tracked := self._was_tracked_as_applied(index)) is not None or isinstance(envelope, Delivery):
             return tracked
         # A snapshot has covered this entry, so the answer must come from what that snapshot holds.
-        if index in self._undone[1:] or (index in self.skip_entries and index not in self.orders.premature):
+        if index in self._undone[1:] or (index in self.skip_entries and index not in self.orders.unskipped):
             return False
         if self._undone and index < self._undone[0]:
             return None

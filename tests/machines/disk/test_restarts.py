@@ -199,15 +199,16 @@ async def test_a_forced_recovery_goes_on_with_the_survivors_files(tmp_path):
 @simulated
 async def test_a_skipped_command_stays_skipped_when_it_is_no_longer_listed():
     async with accounts(1) as cluster:
-        index = (await cluster.nodes["n1"].propose(5, id="skipped")).index
-        await cluster.stop("n1")
-        del cluster.files["n1"]
-        cluster._options["skip_entries"] = [index]
-        await cluster.start()
-        await cluster.nodes["n1"].propose(1)
+        await cluster.nodes["n1"].read(int)
+        index = cluster.nodes["n1"].status.commit_index
+        cluster._options["skip_entries"] = range(index, index + 10)
+        await cluster.restart()
+        with pytest.raises(CommandInvalid, match="skip_entries"):
+            await cluster.nodes["n1"].propose(5, id="skipped")
         del cluster._options["skip_entries"]
         await cluster.restart()
         with pytest.raises(CommandInvalid, match="skip_entries"):
             await cluster.nodes["n1"].propose(5, id="skipped")
+        await cluster.nodes["n1"].propose(1)
         assert await cluster.nodes["n1"].read(int) == 1
         assert (await anext(cluster.nodes["n1"].entries())).command == 1

@@ -126,6 +126,36 @@ async def test_the_option_keeps_the_stop_and_skip_entries_can_be_removed_afterwa
         assert (await fleet.stocks(), fleet.copies) == ({"tea": 1}, {})
 
 
+@pytest.mark.parametrize("nodes", [1, 2, 3])
+@simulated
+async def test_a_mistyped_index_in_skip_entries_discards_no_acknowledged_proposal(nodes):
+    async with Fleet(*[Careless] * nodes) as fleet:
+        acknowledged = (await fleet.nodes["n1"].propose("a")).index
+        with pytest.raises(FencepostError):
+            await fleet.nodes["n1"].propose("Bad", timeout_s=5)
+        index = fleet.nodes["n1"]._started.server.staging.failure.index
+        await fleet.failures()
+        fleet._options["skip_entries"] = [acknowledged, index]
+        await fleet.start()
+        await fleet.nodes["n1"].propose("b")
+        assert [await fleet.lines(name) for name in fleet.names] == [["a", "b"]] * nodes
+
+
+@pytest.mark.parametrize(("nodes", "rebuilt"), [(2, 1), (3, 2)])
+@simulated
+async def test_a_settled_entry_in_skip_entries_neither_splits_nor_stalls_the_replicas(nodes, rebuilt):
+    async with Stores(*[corrected] * nodes) as fleet:
+        fleet._options["skip_entries"] = [(await fleet.nodes["n1"].propose("tea")).index]
+        await fleet.nodes["n1"].propose("tea")
+        await pass_time(1)
+        await fleet.stop(*fleet.names)
+        for path in [path for name in fleet.names[:rebuilt] for path in fleet.folder.glob(f"{name}.state*")]:
+            path.unlink()
+        await fleet.start()
+        await pass_time(10)
+        assert (await fleet.stocks(), await fleet.findings(), fleet.copies) == ({"tea": 2}, {}, {})
+
+
 @simulated
 async def test_skip_entries_that_were_left_behind_hit_no_command_after_a_restore():
     async with Fleet(V1, incarnation=2) as fleet:

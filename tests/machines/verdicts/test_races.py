@@ -79,14 +79,15 @@ async def test_a_record_that_arrives_during_a_batch_is_noticed_without_marks():
 @simulated
 async def test_skip_entries_on_one_node_stall_that_node_and_abandon_nothing():
     async with Fleet(V1, V1, V1, on_error="abandon") as fleet:
-        fleet._options["skip_entries"] = [(await fleet.nodes["n1"].propose("a", id="a")).index]
+        fleet._options["skip_entries"] = range((await fleet.nodes["n1"].propose("first")).index + 1, 20)
         await fleet.restart("n3")
+        await fleet.nodes["n1"].propose("a", id="a")
         await pass_time(5)
         assert "remove it if others have applied it" in fleet.nodes["n3"].status.stalled
         assert (await fleet.nodes["n3"].propose("a", id="a")).replayed
         del fleet._options["skip_entries"]
         await fleet.restart("n3")
-        assert [line[0] for line in await fleet.lines("n3")] == ["a"]
+        assert [line[0] for line in await fleet.lines("n3")] == ["first", "a"]
 
 
 @simulated
