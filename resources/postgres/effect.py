@@ -13,7 +13,7 @@ from ...base.settings import SQL, setting
 from ...outbox.resource import Attempt
 from ..common.errors import unusable
 from ..common.sql.named_parameters import number_parameters
-from ..common.sql.values import field_kinds, parameters_of, result_keys, result_of
+from ..common.sql.values import field_kinds, optional_in, parameters_of, result_keys, result_of
 from .connection import Session
 from .conversions import conversions_of, edits_text, expected_texts
 from .errors import Cause, cause_of
@@ -44,7 +44,7 @@ class Statement:
         except ValueError as error:
             raise unusable(resource, effect, "SQL is", error, sql.strip()) from error
         self.sql = numbered.sql
-        self._names = numbered.names
+        self._names, self._optional = numbered.names, optional_in(sql)
         self.identifiers = numbered.identifiers
         self._prepared: Any = None
         self._types: list[Type] = []
@@ -128,7 +128,7 @@ class Statement:
 
     def bind(self, attempt: Attempt) -> list[Any]:
         """The values of ``$1``, ``$2`` … Raises :class:`NotBindable`, naming what is missing or does not fit."""
-        return _bind(self._names, self._types, attempt)
+        return _bind(self._names, self._optional, self._types, attempt)
 
     def binder(self) -> Callable[[Attempt], list[Any]]:
         """A version of :meth:`bind` that can run on another thread.
@@ -136,8 +136,10 @@ class Statement:
         Until the server has reported the parameter types, it only checks that the payload has the fields.
         """
         if self.is_prepared:
-            return partial(_bind, self._names, tuple(self._types))
-        return lambda attempt: list(parameters_of(self._names, attempt, lambda _, value: value).values())
+            return partial(_bind, self._names, self._optional, tuple(self._types))
+        return lambda attempt: list(
+            parameters_of(self._names, self._optional, attempt, lambda _, value: value).values()
+        )
 
     async def run(self, connection: Session, values: Sequence[list[Any]]) -> list[bytes]:
         """Execute the statement once per set of values, in one round trip.
@@ -155,6 +157,6 @@ class Statement:
         return [b'{"rows":%d}' % int(count if count.isdigit() else 0)]
 
 
-def _bind(names: Sequence[str], types: Sequence[Type], attempt: Attempt) -> list[Any]:
+def _bind(names: Sequence[str], optional: set[str], types: Sequence[Type], attempt: Attempt) -> list[Any]:
     wanted = iter(types)
-    return list(parameters_of(names, attempt, lambda name, value: fit(name, value, next(wanted))).values())
+    return list(parameters_of(names, optional, attempt, lambda name, value: fit(name, value, next(wanted))).values())

@@ -12,11 +12,11 @@ from ...base.field_kinds import FieldKinds, unknown_kinds
 from ...base.settings import PAUSE, SQL, setting
 from ...outbox.resource import Attempt
 from ..common.errors import reason_of, unusable
-from ..common.sql.values import columns_of, field_kinds, parameters_of, result_keys, result_of
+from ..common.sql.values import columns_of, field_kinds, optional_in, parameters_of, result_keys, result_of
 from ..common.templates.template import NotBindable
 from .guard import GUARD_PREFIX
 from .multi_insert import MultiInsert, plain_insert
-from .parameter_kinds import parameter_kinds
+from .parameter_kinds import parameter_kinds, without_excluded
 from .tables import TABLE_PREFIX
 from .text_in_numbers import TextInNumbers
 from .values import check_stored, fit, fit_column, is_long_number
@@ -59,6 +59,7 @@ class Statement:
         self.effect = effect
         self.source = sql.removeprefix("\ufeff")
         self.sql = _PARAMETERS.sub(lambda found: found[0].replace(".", _DOT) if found[1] else found[0], self.source)
+        self._optional = optional_in(self.source)
         self.problem = ""
         """Why the last :meth:`check` has failed; empty if it has not."""
         self._fields: list[str] = []
@@ -143,7 +144,8 @@ class Statement:
         table = self.target if self._showing_rows else ""
         columns = connection.execute("SELECT name, type FROM pragma_table_info(?)", (table,)).fetchall()
         fields = dict(zip(self._names, self._fields, strict=True))
-        self._text = TextInNumbers(self.sql, fields, columns, () if authorizer.inserts else authorizer.updated)
+        updated = () if authorizer.inserts else authorizer.updated
+        self._text = TextInNumbers(without_excluded(self.sql, columns), fields, columns, updated)
         uses = parameter_kinds(self.sql, columns)
         self._kinds = field_kinds((fields[name], kind) for name, kind in uses if name in fields)
 
@@ -175,7 +177,7 @@ class Statement:
 
         Any thread may call this.
         """
-        values = parameters_of(self._fields, attempt, fit)
+        values = parameters_of(self._fields, self._optional, attempt, fit)
         self._text.check_operands(values)
         return values
 
@@ -183,7 +185,7 @@ class Statement:
         """A row of parameters for each attempt. Raises :class:`NotBindable` if any must be executed on its own."""
         if not self._names:
             return [()] * len(attempts)
-        columns = list(map(fit_column, self._fields, columns_of(self._fields, attempts)))
+        columns = list(map(fit_column, self._fields, columns_of(self._fields, self._optional, attempts)))
         if any(map(self._text.needs_rows_for_any, self._names, columns)):
             raise NotBindable("a string may go to a numeric column")
         return list(zip(*columns, strict=True))

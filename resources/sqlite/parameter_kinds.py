@@ -24,6 +24,22 @@ def parameter_kinds(sql: str, columns: Sequence[tuple[str, str]]) -> Iterator[tu
         yield name, "unknown" if name in edited else "number" if is_operand else kind
 
 
+def without_excluded(sql: str, columns: Sequence[tuple[str, str]]) -> str:
+    """The statement with the inserted parameter in place of each ``excluded.COLUMN``, to show what computes with it."""
+    tokens, uses = uses_of(sql)
+    words = [each.lower().strip('"`[]') for each in tokens]
+    inserted = _inserted(words, [name.lower() for name, _ in columns])
+    values = {
+        inserted[first]: tokens[first : last + 1]
+        for _, first, last, *_ in uses
+        if first in inserted and words[last + 1] in _ENDS
+    }
+    for at in reversed(range(len(words))):
+        if words[at : at + 2] == ["excluded", "."] and words[at + 2] in values:
+            tokens[at : at + 3] = values[words[at + 2]]
+    return " ".join(tokens)
+
+
 def _inserted(words: list[str], columns: list[str]) -> dict[int, str]:
     """The column of each value of an INSERT's first row, by the position of the value's first token."""
     at = words.index("into") if "into" in words else len(words)

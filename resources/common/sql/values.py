@@ -4,7 +4,7 @@ import itertools
 import json
 import math
 import re
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from decimal import Decimal
 from operator import attrgetter
 from typing import Any
@@ -14,6 +14,7 @@ import msgspec
 from ....base.field_kinds import FieldKind, FieldKinds, kinds_of
 from ....base.values import InvalidValue, NotJson, as_decimal, parse, shown
 from ....outbox.resource import Attempt
+from ....outbox.state.delivery_ids import delivered
 from ..outcomes import RESULT_BYTES_MAX
 from ..templates.template import NotBindable
 
@@ -24,13 +25,32 @@ These parameters take precedence over payload keys of the same name.
 """
 
 NUMBER_TEXT = re.compile(r"\s*[+-]?(\d+(\.\d*)?|\.\d+)([eE][+-]?\d{1,9})?\s*", re.ASCII)
+_NULL_TOKENS = re.compile(
+    r"""(?is)'[^']*'|"[^"]*"|--[^\n]*|/\*.*?\*/|\b(coalesce|ifnull)\s*\(|[()]|:(\w+(?:\.\w+)+)((?:::\w+)?\s+IS\b)?"""
+)
+"""The groups are a function that replaces NULL, a dotted parameter, and a test of that with IS."""
 
 
 def misfit(name: str, value: Any, why: str) -> NotBindable:
     return NotBindable(f"{name!r} is {shown(value)}, {why}")
 
 
-def parameters_of(names: Sequence[str], attempt: Attempt, fit: Callable[[str, Any], Any]) -> dict[str, Any]:
+def optional_in(sql: str) -> set[str]:
+    """The dotted parameters for which the SQL expects NULL."""
+    found, replacing = set[str](), list[bool]()
+    for token in _NULL_TOKENS.finditer(sql):
+        if token[2] and (token[3] or any(replacing)):
+            found.add(token[2])
+        elif token[1] or token[0] == "(":
+            replacing.append(bool(token[1]))
+        elif token[0] == ")":
+            del replacing[-1:]
+    return found
+
+
+def parameters_of(
+    names: Sequence[str], optional: Collection[str], attempt: Attempt, fit: Callable[[str, Any], Any]
+) -> dict[str, Any]:
     """The attempt's value for each named parameter, converted by ``fit``.
 
     ``:payload`` is the whole payload as bytes. Raises :class:`NotBindable`.
@@ -47,7 +67,7 @@ def parameters_of(names: Sequence[str], attempt: Attempt, fit: Callable[[str, An
         if key not in fields:
             known = ", ".join(sorted(fields)) or "no keys"
             raise NotBindable(f"the payload has no {key!r}, which the SQL needs as :{name} (it has {known})")
-        found[name] = fit(name, _field(fields, name))
+        found[name] = fit(name, _field(fields, name, optional, attempt))
     return found
 
 
@@ -56,31 +76,42 @@ def field_kinds(uses: Iterable[tuple[str, FieldKind]]) -> FieldKinds:
     return kinds_of((name.partition(".")[0], "unknown" if "." in name else kind) for name, kind in uses)
 
 
-def columns_of(names: Sequence[str], attempts: Sequence[Attempt]) -> list[list[Any]]:
+def columns_of(names: Sequence[str], optional: Collection[str], attempts: Sequence[Attempt]) -> list[list[Any]]:
     """For each parameter, its unconverted value in every attempt. Raises :class:`NotBindable` without details."""
     try:
         fields = [parse(each.payload) for each in attempts] if set(names) - _BUILT_IN.keys() else []
         return [
-            list(map(attrgetter(_BUILT_IN[name]), attempts)) if name in _BUILT_IN else _column(fields, name)
+            list(map(attrgetter(_BUILT_IN[name]), attempts))
+            if name in _BUILT_IN
+            else _column(fields, name, optional, attempts)
             for name in names
         ]
     except (InvalidValue, KeyError, TypeError) as error:
         raise NotBindable("a payload is not an object with every parameter") from error
 
 
-def _column(payloads: list[Any], name: str) -> list[Any]:
-    return [_field(each, name) for each in payloads] if "." in name else [each[name] for each in payloads]
+def _column(payloads: list[Any], name: str, optional: Collection[str], attempts: Sequence[Attempt]) -> list[Any]:
+    if "." not in name:
+        return [each[name] for each in payloads]
+    return [_field(each, name, optional, attempt) for each, attempt in zip(payloads, attempts, strict=True)]
 
 
-def _field(fields: dict[str, Any], name: str) -> Any:
-    """The value at a dotted name. A missing nested key gives None, as with SQL's own JSON operators."""
+def _field(fields: dict[str, Any], name: str, optional: Collection[str], attempt: Attempt) -> Any:
+    """The value at a dotted name. A missing nested key gives None, as with SQL's own JSON operators.
+
+    In a delivery, all of a record's fields are nested. One misspelled record would so turn a sum into NULL for good.
+    """
     key, *steps = name.split(".")
     value = fields[key]
     for step in steps:
         if isinstance(value, list) and step.isdecimal() and int(step) < len(value):
             value = value[int(step)]
+        elif isinstance(value, dict) and step in value:
+            value = value[step]
+        elif name in optional or not delivered(attempt.operation_id):
+            return None
         else:
-            value = value.get(step) if isinstance(value, dict) else None
+            raise NotBindable(f"the record has no {name!r}; if it may be missing, write coalesce(:{name}, …)")
     return value
 
 

@@ -1,5 +1,7 @@
-"""Projections in a real PostgreSQL, as SQL and as a handler of typed records."""
+"""Projections in SQLite and a real PostgreSQL, as SQL and as a handler of typed records."""
 
+import sqlite3
+from contextlib import closing
 from datetime import UTC, datetime
 from decimal import Decimal
 from functools import partial
@@ -60,6 +62,56 @@ async def test_both_kinds_of_projection_take_each_record_once_and_exactly_throug
         wanted = sorted(map(row_of, await log.read()))
         await eventually_async(lambda: min(len(rows_in("by_sql")), len(rows_in("by_handler"))) >= 200, within_s=60)
         assert rows_in("by_sql") == rows_in("by_handler") == wanted
+
+
+ADD = "INSERT INTO balances VALUES (:stream, :data.cents) ON CONFLICT (account) "
+ADD += "DO UPDATE SET cents = balances.cents + excluded.cents"
+BALANCES = "CREATE TABLE IF NOT EXISTS balances (account TEXT PRIMARY KEY, cents INTEGER)"
+
+
+async def errors_after(outbox, *records):
+    """Deliver 500 cents and then this record to one stream each, and return the errors of the latter."""
+    outbox.deliver(outbox.declare("add", resource="sql", payload=Record))
+    async with logs(1, outbox=outbox) as cluster, cluster.client() as client:
+        for stream, record in enumerate(records):
+            await (log := client.log()).append(b'{"cents": 500}', record, stream=str(stream))
+        ids = [f"delivery:add:{each.key}" for each in (await log.read())[1::2]]
+        await eventually_async(lambda: cluster.nodes["n1"]._started.server.machine.by_id.keys() >= {*ids})
+        await eventually_async(lambda: not cluster.nodes["n1"]._started.server.machine.pending["sql"])
+        return [(await client.get(each)).error for each in ids]
+
+
+@pytest.mark.parametrize(
+    ("sql", "record", "error", "cents"),
+    [
+        (ADD, b'{"cents": 7}', "", [507]),
+        (ADD, b'{"cent": 7}', "the record has no 'data.cents'", [500]),
+        (ADD, b"7", "the record has no 'data.cents'", [500]),
+        (ADD, b'{"cents": "12,50"}', "the SQL computes with it", [500]),
+        (ADD.replace(":data.cents", "nullif(:data.cents, '-')"), b'{"cents": "x"}', "the SQL computes with it", [500]),
+        (ADD.replace(":data.cents", "COALESCE(abs(:data.fee), :data.cents, 1)"), b"{}", "", [501]),
+        (ADD.replace(":data.cents", "iif(:data.cents IS NULL, 2, :data.cents)"), b"{}", "", [502]),
+        (ADD.replace(":data.cents", "ifnull(:data.fee, 0) + :data.cents"), b"{}", "has no 'data.cents'", [500]),
+        ("INSERT INTO balances VALUES (:key, :data.cents)", b"{}", "the record has no 'data.cents'", [500]),
+        ("INSERT INTO balances VALUES (:key, :data.cents)", b'{"cents": null}', "", [500, None]),
+    ],
+)
+async def test_a_record_that_does_not_fit_the_sql_spoils_no_balance(tmp_path, sql, record, error, cents):
+    (outbox := Outbox()).sqlite("sql", tmp_path / "views.db", schema=BALANCES, effects={"add": sql})
+    (found,) = await errors_after(outbox, record)
+    with closing(sqlite3.connect(tmp_path / "views.db")) as db:
+        assert [each for (each,) in db.execute("SELECT cents FROM balances ORDER BY rowid")] == cents
+    assert error in found if error else not found
+
+
+async def test_postgresql_takes_a_missing_field_only_if_the_sql_provides_for_it(postgres):  # noqa: F811
+    postgres.query(BALANCES)
+    effects = {"add": PostgresEffect(ADD.replace(":data.cents", ":data.cents - coalesce(:data.fee::int, 0)"))}
+    settings = Settings(name="sql", url=postgres.url, effects=effects)
+    (outbox := Outbox()).attach("sql", partial(settings.make, environment={}))
+    missing, whole = await errors_after(outbox, b'{"fee": 1}', b'{"cents": 8, "fee": 1}')
+    assert [cents for (cents,) in postgres.query("SELECT cents FROM balances ORDER BY account")] == [500, 507]
+    assert ("the record has no 'data.cents'" in missing, bool(whole)) == (True, False)
 
 
 async def test_a_redo_after_a_rebuild_repeats_only_the_lost_effects_that_no_rebuild_has_made_again(postgres):  # noqa: F811
