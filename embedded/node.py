@@ -193,6 +193,7 @@ class Node[C, R]:
         create_tables: bool = False,
         stall_after_s: Duration = STALL_AFTER_NS / SECOND,
         drain_timeout_s: Duration = DRAIN_TIMEOUT_NS / SECOND,
+        insecure: bool = False,
     ) -> SingleNode:
         """A cluster of one node, for an application's lifespan (docs/production.md).
 
@@ -201,9 +202,9 @@ class Node[C, R]:
 
         ``address`` is the peer address. Clients use the port 100 above it and, with ``http``, the status page and HTTP
         API the port 200 above. ``create_tables`` creates the sources' tables, for applications without migrations.
-        ``stall_after_s`` and ``drain_timeout_s`` are as in :class:`NodeSettings`.
+        ``stall_after_s``, ``drain_timeout_s`` and ``insecure`` are as in :class:`NodeSettings`.
         """
-        settings = {"stall_after_s": stall_after_s, "drain_timeout_s": drain_timeout_s}
+        settings = {"stall_after_s": stall_after_s, "drain_timeout_s": drain_timeout_s, "insecure": insecure}
         return SingleNode(Node, Path(data_dir), outbox, address, http, create_tables, **settings)
 
     # -- lifecycle ----------------------------------------------------------------------------------

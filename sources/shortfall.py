@@ -35,13 +35,13 @@ def shortfall(name: str, source: SourceState) -> Cause | None:
     return Cause(f"{', and '.join(reasons)}, {_LOSES_ENDINGS if source.can_keep else _LOSES_ROWS}", "; ".join(steps))
 
 
-async def table_warnings(sources: Iterable[SourceSettings]) -> list[str]:
+async def table_warnings(sources: Iterable[SourceSettings], problems: list[str] | None = None) -> list[str]:
     """Look at the databases without writing to them. Leaves out the sources whose settings have a warning already.
 
-    Raises :class:`TablesTooOld`.
+    Raises :class:`TablesTooOld`, unless ``problems`` is given to collect those errors.
     """
     usable = [each for each in sources if not any(each.warnings(os.environ))]
-    found = await asyncio.gather(*map(_look, usable))
+    found = await asyncio.gather(*(_look(each, problems) for each in usable))
     return [f"sources.{source.name}: {text}" for source, text in zip(usable, found, strict=True) if text]
 
 
@@ -53,15 +53,18 @@ async def check_tables(sources: Iterable[SourceSettings]) -> None:
     await table_warnings(sources)
 
 
-async def _look(source: SourceSettings) -> str:
+async def _look(source: SourceSettings, problems: list[str] | None) -> str:
     table = source.connector(os.environ)()
     try:
         with as_source(source.name):
             async with asyncio.timeout(CHECK_S):
                 state = await table.look()
         return "; ".join(shortfall(source.name, state) or ()) if source.keep_ns else ""
-    except TablesTooOld:
-        raise
+    except TablesTooOld as error:
+        if problems is None:
+            raise
+        problems.append(f"{error.message}; {error.next_step}")
+        return ""
     except TimeoutError:
         return f"its tables were not checked, because the database has not answered within {CHECK_S} seconds"
     except FencepostError as error:

@@ -36,7 +36,7 @@ _READ_UNLOGGED = """WITH RECURSIVE written AS (
         UNION SELECT inhrelid FROM pg_inherits JOIN written ON inhparent = written.oid
     )
     SELECT oid::regclass::text FROM pg_class WHERE relkind = 'r' AND relpersistence = 'u'
-        AND (oid IN (SELECT oid FROM written) OR relnamespace = 'fencepost'::regnamespace)
+        AND (oid IN (SELECT oid FROM written) OR relnamespace = to_regnamespace('fencepost'))
         AND relnamespace IS DISTINCT FROM to_regnamespace('fencepost_scopes')"""
 """Finds the UNLOGGED tables that this transaction writes to, by the locks that it holds.
 

@@ -18,7 +18,7 @@ from ...outbox.capabilities import Binding
 from ...outbox.resource import Attempt, AttemptOutcome, Fence, QueryResult
 from ..common.adapter import LedgerAdapter, fence_of
 from ..common.binding import try_each
-from ..common.errors import unsafe_target
+from ..common.errors import as_obstacles, unsafe_target
 from ..common.ledger.query import UNKNOWN, answer
 from ..common.ledger.records import StoredFence, check_fence, check_kept, check_release, log_refusal
 from ..common.outcomes import (
@@ -124,6 +124,17 @@ class RedisResource(LedgerAdapter):
             arities = await self._connection.arities({name for _, each in templates for name, _ in each.lengths})
             self.unusable_effects = {effect: why for effect, each in templates if (why := each.misfit(arities))}
 
+    async def _obstacles(self) -> list[tuple[str, str]]:
+        try:
+            await self._connection.open()
+        finally:
+            await self._connection.drop()
+        return as_obstacles(self._check_safe)
+
+    def _check_safe(self) -> None:
+        if self._shortfall and not self._settings.allow_keyed:
+            raise unsafe_target(self.name, self._connection.place, self._shortfall, _REMEDY)
+
     async def claim(self, token: FencingToken, holder: str) -> Fence | None:
         async with self._lock:
             await self._connection.open(examine=True)
@@ -196,8 +207,7 @@ class RedisResource(LedgerAdapter):
         self, token: FencingToken, holder: str, attempts: list[list[Any]] | None
     ) -> tuple[StoredFence | None, list[tuple[bytes, bytes]]]:
         await self._connection.open()  # A new connection may lead to a server with other settings.
-        if self._shortfall and not self._settings.allow_keyed:
-            raise unsafe_target(self.name, self._connection.place, self._shortfall, _REMEDY)
+        self._check_safe()
         now_ns = self._time_ns()
         words = [
             self._cluster_id,

@@ -91,6 +91,21 @@ class SqliteConnection:
         self._connection = connection
         return connection
 
+    @contextlib.contextmanager
+    def onlooker(self) -> Iterator[sqlite3.Connection]:
+        """Another connection, which only reads. It also sets ``shortfall``. Raises :class:`ResourceUnavailable`."""
+        uri = f"file:{quote(str(self._path))}?mode=rw"  # With mode=ro, SQLite would leave its -wal and -shm behind.
+        try:
+            with contextlib.closing(sqlite3.connect(uri, uri=True, isolation_level=None)) as connection:
+                connection.execute("PRAGMA query_only=ON")
+                connection.execute(f"PRAGMA foreign_keys={self._foreign_keys is not False}")
+                connection.execute("SELECT count(*) FROM sqlite_master").fetchall()
+                modes = re.findall(r"journal_mode\W+(\w+)", self._schema.lower())
+                self.shortfall = _shortfall(self._path, modes[-1] if modes else "wal")
+                yield connection
+        except sqlite3.Error as error:
+            raise self.unavailable(error, "cannot be read", outcome=Outcome.RETRY) from error
+
     def _prepare(self, connection: sqlite3.Connection) -> None:
         try:
             # Another program may have created an empty file. Leave it untouched, since a write-ahead log beside it
@@ -136,16 +151,7 @@ class SqliteConnection:
         (mode,) = connection.execute("PRAGMA journal_mode").fetchone()
         # A commit must survive a power cut. Without WAL that needs EXTRA, which also syncs the directory.
         connection.execute(f"PRAGMA synchronous={'FULL' if mode == 'wal' else 'EXTRA'}")
-        system = _file_system(self._path)
-        if _NETWORK.fullmatch(system):
-            self.shortfall = (
-                f"the file is on a network file system ({system}): SQLite's WAL and locks do not work across hosts, "
-                "and nodes on different hosts can corrupt it"
-            )
-        elif mode in ("off", "memory"):
-            self.shortfall = f"journal_mode is {mode}: a crash during a transaction can corrupt the file"
-        else:
-            self.shortfall = ""
+        self.shortfall = _shortfall(self._path, mode)
         if mode != "wal" and not self.shortfall:
             _log.warning("not_in_wal_mode", resource=self._name, journal_mode=mode, reason="readers block commits")
 
@@ -244,6 +250,17 @@ class SqliteConnection:
         if connection is not None:
             with contextlib.suppress(sqlite3.Error), contextlib.closing(connection):
                 connection.rollback()  # An unfinished cursor would delay the close and keep the lock.
+
+
+def _shortfall(path: Path, mode: str) -> str:
+    if _NETWORK.fullmatch(system := _file_system(path)):
+        return (
+            f"the file is on a network file system ({system}): SQLite's WAL and locks do not work across hosts, "
+            "and nodes on different hosts can corrupt it"
+        )
+    if mode in ("off", "memory"):
+        return f"journal_mode is {mode}: a crash during a transaction can corrupt the file"
+    return ""
 
 
 def _file_system(path: Path) -> str:

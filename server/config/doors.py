@@ -4,7 +4,7 @@ from ...transport.door import Door
 from .settings import NodeConfiguration
 
 _TLS = "give the node TLS, for which `fencepost cert init` makes the certificates"
-_INSECURE = "on a network that you trust, set insecure = true in [node] or in NodeSettings"
+_INSECURE = "on a network that you trust, set insecure = true in [node], NodeSettings or Node.single"
 
 
 def door_of(configuration: NodeConfiguration, port: str) -> Door:

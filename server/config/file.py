@@ -30,7 +30,7 @@ from ...resources.registry import calling, find_kind
 from ...sources.settings import SourceSettings, read_sources
 from ...transport.address import is_wildcard
 from .deliveries import DeliverySettings
-from .settings import SECTIONS, NodeConfiguration, NodeSection, RaftConfiguration
+from .settings import SECTIONS, ClusterConfiguration, NodeConfiguration, NodeSection, RaftConfiguration
 
 DEFINITIONS = ("resources", "sources", "deliveries")
 """The tables that nodes can share."""
@@ -44,13 +44,18 @@ _SERVICE_LINK = re.compile(r"_(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT_\d+_(TCP|UD
 
 
 def load(
-    path: Path, *, overrides: Sequence[str] = (), environment: Mapping[str, str] | None = None, or_shared: bool = False
+    path: Path,
+    *,
+    overrides: Sequence[str] = (),
+    environment: Mapping[str, str] | None = None,
+    or_shared: bool = False,
+    problems: list[str] | None = None,
 ) -> NodeConfiguration:
     """Read and check a node's configuration.
 
     ``overrides`` are ``section.key=value`` (the flag ``--set``). With ``or_shared``, the file may also be one of shared
     definitions; the result then has the node ``NO_NODE``. Raises :class:`ConfigurationError`, whose ``tried`` names
-    every problem with file, line and key.
+    every problem with file, line and key. Problems that leave the rest fit to be checked go to ``problems``, if given.
     """
     try:
         text = read_file_text(path)
@@ -66,9 +71,17 @@ def load(
     if not document.problems:
         found = _overrides(document, overrides, os.environ if environment is None else environment)
         configuration = _read(document, found, path)
-    if configuration is None:
+    if configuration is None or (document.problems and problems is None):
         raise invalid(path, [str(problem) for problem in document.problems])
+    if problems is not None:
+        problems += map(str, document.problems)
     return replace(configuration, overrides=tuple(overrides))
+
+
+def without_file(data_dir: Path, cluster_id: str, node_id: str) -> NodeConfiguration:
+    """What its data directory tells of a node that a program configures."""
+    node = NodeSection(id=node_id, data_dir=data_dir, peer="127.0.0.1:1", client="127.0.0.1:2")
+    return NodeConfiguration(cluster=ClusterConfiguration(id=cluster_id), node=node, peers={}, source=data_dir)
 
 
 def problems_of(tables: dict[str, Any]) -> list[Problem]:
@@ -164,7 +177,7 @@ def _read(
         tables = each.table(each.root, ["resources"])
         resources |= {name: found for name in tables if (found := _read_resource(each, tables, name)) is not None}
         deliveries |= _read_deliveries(each)
-    if document.problems:
+    if {each.key for each in document.problems} - {f"resources.{name}.guarantee" for name in resources}:
         return None
     return NodeConfiguration(
         **sections, peers=peers, resources=resources, sources=sources, deliveries=deliveries, source=source

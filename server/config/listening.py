@@ -9,6 +9,7 @@ import socket
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 
+from ...base.errors import ConfigurationError
 from ...transport.address import (
     Resolver,
     ThreadResolver,
@@ -73,19 +74,24 @@ class Listening:
         if self._on_loopback:
             await self._locate_peers()
 
-    async def rehearse(self) -> None:
-        """Call :meth:`judge` with the addresses that a start would bind, and raise what their doors would.
+    async def rehearse(self) -> list[str]:
+        """Call :meth:`judge` with the addresses that a start would bind, and return what their doors would raise.
 
         A name that does not resolve here belongs to another machine, so it is not taken for loopback.
         """
         bound: dict[str, list[str]] = {}
+        refusals = []
         for key in ("peer", "client", "http"):
             if address := getattr(self._node, key):
                 with suppress(OSError):
                     async with asyncio.timeout(2 * LOOKUP_S):
                         bound[key] = [host for host, _ in await self.resolve(*parse_address(address))]
-                door_of(self._configuration, key).check(port_name(key, address), bound.get(key, [host_of(address)]))
+                try:
+                    door_of(self._configuration, key).check(port_name(key, address), bound.get(key, [host_of(address)]))
+                except ConfigurationError as error:
+                    refusals.append(f"node.{key}: {error.message}; {error.next_step}")
         await self.judge(bound)
+        return refusals
 
     def problems(self) -> dict[str, str]:
         """The cause and the remedy for each port that the other machines cannot reach, by the key of its setting."""

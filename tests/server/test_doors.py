@@ -5,7 +5,7 @@ import os
 import httpx
 import pytest
 
-from fencepost import Client, Credentials, Node, NodeSettings
+from fencepost import Client, Credentials, Node, NodeSettings, Outbox
 from fencepost.base.errors import ConfigurationError
 from fencepost.base.principal import Unauthenticated
 from fencepost.server.config.cluster_files import client_address
@@ -33,6 +33,16 @@ async def test_start_and_check_give_the_same_refusal(tmp_path, port):
         async with Node(NodeSettings(cluster_id="c", node_id="n1", data_dir=tmp_path / "embedded", **ports)):
             pass
     assert embedded.value.as_dict() == standalone.value.as_dict()
+
+
+async def test_a_single_node_can_follow_the_remedy(tmp_path):
+    with pytest.raises(ConfigurationError, match=r"insecure = true in .* Node\.single"):
+        async with Node.single(tmp_path, outbox=Outbox(), address=ELSEWHERE):
+            pass
+    with pytest.raises(ConfigurationError) as beyond_the_door:
+        async with Node.single(tmp_path, outbox=Outbox(), address=ELSEWHERE, insecure=True):
+            pass
+    assert "cannot listen" in beyond_the_door.value.message
 
 
 @pytest.mark.parametrize("port", ["peer", "client", "http"])

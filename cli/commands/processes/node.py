@@ -1,27 +1,34 @@
 """``fencepost node init|start|check-config``."""
 
+import sys
 import threading
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import redirect_stdout
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
-from ....base.errors import StorageError
+from ....base.errors import ConfigurationError, StorageError
+from ....base.levels import FIRST_LEVEL
 from ....base.settings import format_duration
+from ....raft.core.level import SUPPORTED_LEVEL
 from ....server.config.definitions import check_definitions
-from ....server.config.file import NO_NODE, invalid, load
+from ....server.config.file import NO_NODE, invalid, load, without_file
 from ....server.config.listening import Listening
 from ....server.config.settings import NodeConfiguration, definitions_digest
 from ....server.config.tls import load_tls
 from ....server.process.telemetry import exporting_spans
 from ....sources.shortfall import table_warnings
-from ....storage.directory.formatting import IDENTITY
+from ....storage.directory.formatting import IDENTITY, Identity
 from ....storage.directory.identity import create_directory
 from ....storage.reader import load_identity
 from ...app import PATH, Session, run_async, schedule_exit, start_wait, subcommand
 from ...output import Column, Columns
+
+if TYPE_CHECKING:
+    from ....application.outbox import Outbox
 
 _config = click.option(
     "--config",
@@ -115,10 +122,15 @@ def serve(session: Session, configuration: NodeConfiguration, run_node: Callable
 
 
 @subcommand(
-    examples=("fencepost node check-config n1.toml", "fencepost node check-config n1.toml -o json"),
+    examples=(
+        "fencepost node check-config n1.toml",
+        "fencepost node check-config data --outbox shop.effects:outbox",
+    ),
     help="Check a node's configuration file without starting anything: every problem with its line, and whether "
     "the SQL of each effect is valid, handlers can be imported, and the data directory is this node's. It also reads "
-    "the sources' databases, and warns of a missing table or grant. FILE may also be the definitions that nodes share.",
+    "the sources' databases, and warns of a missing table or grant. Until `cluster upgrade`, it reads the resources "
+    "and the data too, and names the steps of the upgrade. FILE may also be the definitions that nodes share, or the "
+    "data directory of a node that has no file.",
 )
 @click.argument("file", metavar="[FILE]", type=PATH, required=False)
 @click.option(
@@ -126,30 +138,50 @@ def serve(session: Session, configuration: NodeConfiguration, run_node: Callable
 )
 @_overrides
 @click.option("--strict", is_flag=True, help="Also fail if a handler, library or secret is missing on this machine.")
+@click.option("--outbox", "target", metavar="MODULE:OUTBOX", help="Also check the outbox of the node's program.")
 def check_config(
-    session: Session, file: Path | None, config: Path | None, overrides: tuple[str, ...], strict: bool
+    session: Session,
+    file: Path | None,
+    config: Path | None,
+    overrides: tuple[str, ...],
+    strict: bool,
+    target: str | None,
 ) -> None:
     is_typed = click.get_current_context().get_parameter_source("config") is click.core.ParameterSource.COMMANDLINE
     path = file or config
     if path is None or (is_typed and path != config):
         raise click.UsageError("give one file, as FILE or with --config")
     render = session.render
-    configuration = load(path, overrides=overrides, or_shared=True)
-    problems, warnings = check_definitions(configuration, strict=strict)
-    problems += run_async(lambda: _check_directory(configuration))
-    if problems:
-        raise invalid(path, problems)
-    warnings += run_async(lambda: table_warnings(configuration.sources.values()))
-    if tls := load_tls(configuration, revoked=lambda certificate: False):
-        warnings += tls.status().warnings
+    problems: list[str] = []
+    configuration = _configuration_of(path, overrides, problems)
+    outbox = _outbox_of(target, problems)
+    more, warnings = check_definitions(configuration, strict=strict)
+    problems += more
     listening = Listening(configuration, lambda: configuration.peers, None)
-    run_async(listening.rehearse)
+    refused = run_async(listening.rehearse)
+    problems += refused
     warnings += listening.problems().values()
+    sources = {**configuration.sources, **(outbox._source_settings() if outbox else {})}
+    warnings += run_async(lambda: table_warnings(sources.values(), problems))
+    identity = run_async(lambda: _check_directory(configuration, problems))
+    # Until its first election, a new directory has the lowest level and no origin.
+    if identity and identity.level < SUPPORTED_LEVEL and (identity.level > FIRST_LEVEL or identity.origin):
+        from .upgrade_steps import upgrade_steps
+
+        steps = run_async(lambda: upgrade_steps(configuration, identity, outbox, refused))
+        problems += steps.problems
+        warnings += steps.warnings
+    if not problems and (tls := load_tls(configuration, revoked=lambda certificate: False)):
+        warnings += tls.status().warnings
     for warning in warnings:
         render.warning(warning)
+    if problems:
+        raise invalid(path, list(dict.fromkeys(problems)))
     body = _describe(configuration)
     if configuration.node.id == NO_NODE:
         body = {key: body[key] for key in ("resources", "deliveries", "definitions_digest") if key in body}
+    elif path.is_dir():
+        body = {key: body[key] for key in ("cluster", "node", "data_dir")}
     columns: Columns = [Column(key, _voters) if key == "voters" else key for key in body if key != "join"]
     if render.format == "table":
         render.line(f"{path}: ok")
@@ -160,22 +192,44 @@ def _voters(row: Mapping[str, Any]) -> str:
     return "none: it waits to be added to its cluster" if row["join"] else " ".join(row["voters"])
 
 
-async def _check_directory(configuration: NodeConfiguration) -> list[str]:
-    """Check that an existing data directory belongs to this node."""
+def _configuration_of(path: Path, overrides: tuple[str, ...], problems: list[str]) -> NodeConfiguration:
+    if not (path / IDENTITY).exists():
+        return load(path, overrides=overrides, or_shared=True, problems=problems)
+    identity = run_async(lambda: load_identity(path))
+    return without_file(path, identity.cluster_id, identity.node_id)
+
+
+def _outbox_of(target: str | None, problems: list[str]) -> Outbox | None:
+    if target is None:
+        return None
+    from ....application.web_servers import loading_for_a_tool
+    from ....application.worker.serving import load_outbox
+
+    try:
+        with loading_for_a_tool(), redirect_stdout(sys.stderr):
+            return load_outbox(target, needs_handlers=False)
+    except ConfigurationError as error:
+        problems.append(f"{error.message}; {error.next_step}")
+        return None
+
+
+async def _check_directory(configuration: NodeConfiguration, problems: list[str]) -> Identity | None:
+    """The identity of the data directory, if that exists and belongs to this node."""
     path = configuration.node.data_dir
     if not (path / IDENTITY).exists():
-        return []
+        return None
     try:
         identity = await load_identity(path)
     except (StorageError, OSError) as error:
-        return [f"node.data_dir: {error}"]
-    owner = (identity.cluster_id, identity.node_id)
-    if owner == (configuration.cluster.id, configuration.node.id):
-        return []
-    return [
+        problems.append(f"node.data_dir: {error}")
+        return None
+    if (identity.cluster_id, identity.node_id) == (configuration.cluster.id, configuration.node.id):
+        return identity
+    problems.append(
         f"node.data_dir: {path} belongs to node {identity.node_id} of cluster {identity.cluster_id}, "
         f"but this file is for node {configuration.node.id} of cluster {configuration.cluster.id}"
-    ]
+    )
+    return None
 
 
 def _describe(configuration: NodeConfiguration) -> dict[str, Any]:
