@@ -4,11 +4,13 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Protocol
 
-from ...base.errors import FencepostError, NotLeader, OutcomeUnknown
+from ...base.errors import FencepostError, NotFound, NotLeader, OutcomeUnknown
 from ...base.replies import Reply
 from ...base.values import suggested
 from ...outbox.state.codec import OutboxEntry, encode
 from ...outbox.state.record import CommandRecord
+from ...outbox.state.retention import is_expired
+from ...outbox.state.state import OutboxState
 from ...raft.core.entry import Entry, EntryKind
 from ...raft.node.calls import PendingCall, unknown
 from ...raft.node.loop import RaftLoop
@@ -64,6 +66,14 @@ class SingleCall(PendingCall, ProposalSink):
 
 def deposed() -> NotLeader:
     return NotLeader("this node is no longer the leader: nothing was done", next_step="retry")
+
+
+def no_such_command(state: OutboxState, operation_id: str) -> NotFound:
+    """A caller who took a forgotten command for one that never ran would submit it again under a new id."""
+    if is_expired(state, operation_id):
+        why = f"operation id {operation_id!r} is older than the retention; its command may have been executed"
+        return NotFound(why, next_step="check the resource before you submit it under a new id")
+    return NotFound(f"no command {operation_id!r} is known", next_step="fencepost command list")
 
 
 def unknown_whether(operation_id: str, word: str) -> OutcomeUnknown:

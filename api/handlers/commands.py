@@ -64,7 +64,7 @@ from ..many import REQUEST_KEPT
 from ..method import serves
 from ..resources import Claimed, ClaimResource
 from ..sources import FindRows, WaitingRows
-from .command_call import CommandCall, SingleCall, unknown_whether
+from .command_call import CommandCall, SingleCall, no_such_command, unknown_whether
 
 _FINDINGS = {"done": Ruling.DONE, "failed": Ruling.NOT_DONE}
 
@@ -355,7 +355,7 @@ class CommandCalls:
         if command is None and operation_id in self.machine.index_queue:
             raise Busy(f"command {operation_id!r} has no log index yet: nothing was done", next_step="retry")
         if command is None:
-            raise NotFound(f"no command {operation_id!r} is known", next_step="fencepost command list")
+            raise no_such_command(self.machine, operation_id)
         return tenure, command, note
 
     def _doubt_about(self, tenure: Tenure, command: CommandRecord) -> Doubt:

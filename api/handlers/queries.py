@@ -8,7 +8,7 @@ from typing import Any
 from msgspec import UNSET
 from msgspec.structs import asdict
 
-from ...base.errors import NotFound, NotLeader
+from ...base.errors import NotLeader
 from ...base.replies import Token
 from ...base.token import FencingToken
 from ...base.values import json_or_text
@@ -48,6 +48,7 @@ from ..commands import (
 from ..findings import node_facts
 from ..members import ListMembers, Member, MemberList, Membership
 from ..method import serves
+from .command_call import no_such_command
 
 LIST_BYTES_MAX = 1 << 20
 """A page ends once its results and errors reach this size, so that it fits in a frame."""
@@ -269,10 +270,7 @@ class NodeQueries:
                 next_step="retry, or try another node",
             )
         if command is None:
-            raise NotFound(
-                f"no command {operation_id!r} is applied on node {self.node_id}",
-                next_step="fencepost command list",
-            )
+            raise no_such_command(self.machine, operation_id)
         return CommandDetail(
             **asdict(self._summary(command)),
             payload=command.payload.decode("utf-8", "replace"),

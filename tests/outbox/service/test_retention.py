@@ -162,6 +162,19 @@ def test_forgotten_ids_reach_a_follower_in_a_snapshot_and_outlast_restarts() -> 
         world.check_equal()
 
 
+@pytest.mark.parametrize("method", ["command.get", "command.cancel", "command.redrive"])
+def test_a_forgotten_command_is_not_reported_like_one_that_never_existed(method: str) -> None:
+    with World(seed=8, retention=Retention(2 * S, 0)) as world:
+        leader = world.active_leader()
+        world.done(leader, "paid")
+        world.until(lambda: leader.machine.forgotten == 1, within_s=10)
+        forgotten, unknown = (world.error(leader, method, id=name) for name in ("paid", "other"))
+        assert (type(forgotten), type(unknown)) == (NotFound, NotFound)
+        assert "may have been executed" in forgotten.message
+        assert "check the resource" in forgotten.next_step
+        assert unknown.message == "no command 'other' is known"
+
+
 def test_idle_cluster_frees_its_ids_at_the_stated_age() -> None:
     with World(seed=7, retention=Retention(2 * S, 0, 20 * S)) as world:
         leader = world.active_leader()
