@@ -3,12 +3,14 @@
 import shlex
 from collections.abc import Iterator
 from dataclasses import dataclass
+from itertools import islice
 from pathlib import Path
 
 from ...api.losses import DisagreementStatus
 from ...base.holds import RELEASE, release_without
 from ...base.values import suggested
 from ...outbox.dispatch.sources import MOMENTARY
+from ...outbox.state.delivery_ids import delivered
 from ...outbox.state.loss_table import ROW_WAS_LOST, LossStatus, Lost
 from ...outbox.state.related_ids import successor_of
 from ...outbox.status import Cause
@@ -17,6 +19,7 @@ from .cluster_ids import DEV_CLUSTER
 from .events import LogState, Refuse, Why
 from .step import is_behind, is_overtaken, needs_new_incarnation
 
+_LOSSES_EXAMINED = 1000
 _THEN_RELEASE = f"once it runs, repeat your recent cancellations, and end its hold:  {RELEASE}"
 _TAKE = "--take-new-rows"
 _NEW_ID = "give this row a new id, or delete it if it is the same work and that command's effect exists or is to come"
@@ -57,12 +60,25 @@ class Messages:
             name: Cause(
                 f"the database of resource {name!r} has gone back in time, and has lost the effects of "
                 f"{_counted(counts[lost, name, False] + counts[lost, name, True], 'command')} that had succeeded",
-                f"list them:  {suggested('cluster losses', name)}; execute them again:  "
-                f"{suggested('cluster redo', name)}; give up any that are left:  {suggested('cluster accept', name)}",
+                f"list them:  {suggested('cluster losses', name)}; {self._repair(name)}",
             )
             for lost, name, _ in sorted(counts)
             if lost is Lost.EFFECT
         }
+
+    def _repair(self, name: str) -> str:
+        """A redo would give a projection its lost records after newer ones, and lack those that are forgotten."""
+        redo, accept = suggested("cluster redo", name), suggested("cluster accept", name)
+        newest = islice(reversed(self.log.losses.by_id[Lost.EFFECT].values()), _LOSSES_EXAMINED)
+        found = (delivered(each.operation_id) for each in newest if (each.name, each.status) == (name, LossStatus.OPEN))
+        if not (deliveries := sorted({each.delivery for each in found if each})):
+            return f"execute them again:  {redo}; give up any that are left:  {accept}"
+        rebuilds = "".join(f"then:  {suggested('delivery rebuild', each)}; " for each in deliveries)
+        return (
+            f"to make the projection anew:  {suggested('resource pause', name)}; {rebuilds}"
+            f"empty the projection, and then:  {suggested('resource resume', name)}; settle the losses:  {accept}; "
+            f"for other commands, or for records whose order does not matter, use instead:  {redo}"
+        )
 
     def refusal(self, refuse: Refuse) -> Cause:
         name, operation = refuse.key.partition(" ")[2], f"operation id {refuse.operation_id!r}"

@@ -96,7 +96,7 @@ function* healthFindings({ leader, findings, resources, sources }) {
     // A remedy can quote a name, whose spaces must survive being copied.
     else if (OF_LOG.includes(subject)) yield [who, `: ${message}.`, show, h("span.verbatim", next)];
     else if (cause === "held") yield [who, `: ${message}.`, next];
-    else if (cause === "lost-effects") yield [who, `: ${message}.`, losses];
+    else if (cause === "lost-effects") yield [who, `: ${message}.`, losses, remedy.includes("delivery ") && next];
     else if (cause === "disagreement" && remedy.includes("cluster losses")) yield [who, `: ${message}.`, losses];
     else if (cause === "in-doubt") yield list(card ? `${plural(card.in_doubt, "command")} in doubt` : message);
     else if (cause === "dead") yield list(card ? plural(card.dead, "dead letter") : message);

@@ -1,5 +1,6 @@
 """Projections in SQLite and a real PostgreSQL, as SQL and as a handler of typed records."""
 
+import re
 import sqlite3
 from contextlib import closing
 from datetime import UTC, datetime
@@ -12,7 +13,7 @@ import pytest
 from pydantic import BaseModel
 
 from fencepost import Outbox, Record
-from fencepost.api.losses import CheckLosses, RedoEffects
+from fencepost.api.losses import AcceptLoss, CheckLosses, RedoEffects
 from fencepost.resources.postgres.effect import PostgresEffect
 from fencepost.resources.postgres.settings import Settings
 
@@ -112,6 +113,36 @@ async def test_postgresql_takes_a_missing_field_only_if_the_sql_provides_for_it(
     missing, whole = await errors_after(outbox, b'{"fee": 1}', b'{"cents": 8, "fee": 1}')
     assert [cents for (cents,) in postgres.query("SELECT cents FROM balances ORDER BY account")] == [500, 507]
     assert ("the record has no 'data.cents'" in missing, bool(whole)) == (True, False)
+
+
+async def test_the_remedy_for_a_projection_that_has_lost_records_puts_none_after_newer_ones(postgres):  # noqa: F811
+    sql = "INSERT INTO latest VALUES (:stream, :data) ON CONFLICT (stream) DO UPDATE SET n = excluded.n"
+    postgres.query("CREATE TABLE latest (stream text PRIMARY KEY, n int)")
+    settings = Settings(name="sql", url=postgres.url, effects={"set": PostgresEffect(sql)})
+    (outbox := Outbox()).attach("sql", partial(settings.make, environment={}))
+    outbox.deliver(outbox.declare("set", resource="sql", payload=Record))
+
+    def latest():
+        return [n for (n,) in postgres.query("SELECT n FROM latest ORDER BY stream")]
+
+    async with logs(1, outbox=outbox) as cluster, cluster.client() as client:
+        await (log := client.log()).append(b"1", b"2", stream=["a", "b"])
+        await eventually_async(lambda: latest() == [1, 2])
+        for table in ("latest", "fencepost.operations"):
+            postgres.query(f"DELETE FROM {table}")
+        await client.ask(CheckLosses("sql"))
+        await log.append(b"3", stream="a")
+        await eventually_async(lambda: latest() == [3])
+        (finding,) = [each for each in (await client.status()).findings if each.cause == "lost-effects"]
+        steps = ["cluster losses sql", "resource pause sql", "delivery rebuild set", "resource resume sql"]
+        assert re.findall(r"fencepost (\w+ \w+ \w+)", finding.remedy)[:5] == [*steps, "cluster accept sql"]
+        await client.pause("sql")
+        await log.rebuild_delivery("set")
+        postgres.query("DELETE FROM latest")
+        await client.resume("sql")
+        await client.ask(AcceptLoss("sql"))
+        await eventually_async(lambda: latest() == [3, 2])
+        assert "lost-effects" not in [each.cause for each in (await client.status()).findings]
 
 
 async def test_a_redo_after_a_rebuild_repeats_only_the_lost_effects_that_no_rebuild_has_made_again(postgres):  # noqa: F811
