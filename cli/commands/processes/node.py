@@ -122,10 +122,7 @@ def serve(session: Session, configuration: NodeConfiguration, run_node: Callable
 
 
 @subcommand(
-    examples=(
-        "fencepost node check-config n1.toml",
-        "fencepost node check-config data --outbox shop.effects:outbox",
-    ),
+    examples=("fencepost node check-config n1.toml", "fencepost node check-config n1.toml -o json"),
     help="Check a node's configuration file without starting anything: every problem with its line, and whether "
     "the SQL of each effect is valid, handlers can be imported, and the data directory is this node's. It also reads "
     "the sources' databases, and warns of a missing table or grant. Until `cluster upgrade`, it reads the resources "
