@@ -29,7 +29,7 @@ def started(name: str) -> Node:
     place = {"node_id": name, "data_dir": name, "peer": PEERS[name], "client": CLIENTS[name]}
     others = {other: address for other, address in PEERS.items() if other != name}
     limits = {"election_timeout_s": ELECTION_S, "snapshot_entries": 0, "retained_entries": 1}
-    machine = SqliteMachine(f"{name}.db", schema="CREATE TABLE words (word)", apply=apply)
+    machine = SqliteMachine(f"{name}.db", schema="CREATE TABLE words (word)", apply=apply, apply_on="all")
     return Node(NodeSettings(cluster_id="twins", peers=others, **place, **limits), machine, retention=FOR_EVER)
 
 
