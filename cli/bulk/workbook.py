@@ -12,13 +12,16 @@ from datetime import date, datetime, time
 from decimal import ROUND_HALF_UP, Decimal
 from functools import lru_cache
 from itertools import batched
-from typing import IO, Any
+from typing import IO, TYPE_CHECKING, Any
 from xml.parsers import expat
 
 from ...base.errors import CommandInvalid
 from .damage import Merged, Uncalculated
 from .layout import TextRow
 from .numbers import Exact, currency_of
+
+if TYPE_CHECKING:
+    from openpyxl.worksheet._read_only import ReadOnlyWorksheet
 
 UNPACKED_BYTES_MAX = 256 << 20
 DIGITS_MAX = 15
@@ -85,7 +88,7 @@ def _has_any(part: IO[bytes], marks: tuple[bytes, ...]) -> bool:
     return False
 
 
-def _hidden_and_merged(sheet: Any) -> tuple[set[int], dict[int, list[int]]]:
+def _hidden_and_merged(sheet: ReadOnlyWorksheet) -> tuple[set[int], dict[int, list[int]]]:
     """The hidden lines, and by line the cells that are merged with one above. openpyxl's streaming tells neither."""
     from openpyxl.utils import range_boundaries
 
@@ -102,10 +105,11 @@ def _hidden_and_merged(sheet: Any) -> tuple[set[int], dict[int, list[int]]]:
             for below in range((top or 1) + 1, min(bottom or line, line) + 1):
                 merged.setdefault(below, []).append((column or 1) - 1)
 
-    if _has_any(sheet._get_source(), _UNSEEN):
+    source = sheet._get_source  # type: ignore[attr-defined]  # It is private, so typeshed omits it.
+    if _has_any(source(), _UNSEEN):
         parser = expat.ParserCreate()
         parser.StartElementHandler = see
-        with sheet._get_source() as part:
+        with source() as part:
             parser.ParseFile(part)
     return hidden, merged
 
