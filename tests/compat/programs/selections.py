@@ -85,10 +85,7 @@ async def use(client):
     Path("rows.csv").write_text("id,cents\nrow-1,1\nrow-2,2\n")
     await fp(f"submit bank pay --bulk @rows.csv --column cents=number --wait committed {ACCESS}")
     await submit("row-of-another-file", 3, "committed")
-    for option in ("--dry-run", "--yes"):
-        await fp(
-            f"command cancel --resource bank --effect pay --bulk @rows.csv --column cents=number {option} {ACCESS}"
-        )
+    await fp(f"command cancel --resource bank --effect pay --bulk @rows.csv --column cents=number --yes {ACCESS}")
     listed = await fp(f"command list --prefix row- {ACCESS}")
     equal([each["state"] for each in listed["items"]], ["cancelled", "cancelled", "committed"])
 

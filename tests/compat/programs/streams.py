@@ -105,7 +105,7 @@ async def streams(log, ada, bob):
 async def on_the_command_line(log):
     await fp('record append --stream ada --expected 2 {"cents":1} --format msgpack')
     await fp('record append --stream ada --expected 2 {"cents":1} --format msgpack', 6)
-    read = await fp("record read 2 --stream ada --end 3 --backwards --since 1h --format msgpack")
+    read = await fp("record read 2 --stream ada --end 3 --backwards --since 1h --format base64")
     equal([each["version"] for each in read["items"]], [3, 2])
     await has_passed(log, audit=7, notify=7)
     equal([each["name"] for each in (await fp("delivery list"))["items"]], ["audit", "notify"])
