@@ -319,9 +319,10 @@ class Status(QueryReply, kw_only=True):
 @method("status", READ, Consistency.STALE, while_cut_off=True)
 class GetStatus(Query[Status]):
     """Show one node's status. With `probe`, a caller that may not read the status still gets the fields that it needs
-    to find the leader."""
+    to find the leader. The status of a log has the named `cursors`, however many others lag more."""
 
     probe: bool = False
+    cursors: Sequence[str] = ()
 
     def view_for(self, principal: Principal) -> View | None:
         return _probe_view if self.probe else None

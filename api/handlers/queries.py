@@ -1,7 +1,7 @@
 """A node's read-only queries."""
 
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -75,7 +75,7 @@ class NodeQueries:
     history: Callable[[], api.HistoryStatus]
     state_machine: bool
     machine_version: Callable[[], api.MachineVersion | None]
-    log: Callable[[], api.LogStatus | None]
+    log: Callable[[Sequence[str]], api.LogStatus | None]
     stalled: Callable[[], str]
     stuck_queries: Callable[[], list[str]]
     links: Callable[[], dict[str, api.Peer]]
@@ -128,7 +128,7 @@ class NodeQueries:
             history=self.history(),
             state_machine=self.state_machine,
             machine=self.machine_version(),
-            log=None if request.probe else self.log(),
+            log=None if request.probe else self.log(request.cursors),
             stalled=self.stalled(),
             stuck_queries=self.stuck_queries(),
             role=raft.role.value,

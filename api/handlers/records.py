@@ -44,8 +44,8 @@ class Records(Protocol):
     async def answer(self, request: Timed[Any]) -> Any:
         """Answer a caller whose right has been checked. This works on any node, because it forwards what it must."""
 
-    def status(self) -> LogStatus | None:
-        """None until the log's file is open."""
+    def status(self, cursors: Iterable[str] = ()) -> LogStatus | None:
+        """None until the log's file is open. Of too many cursors, it has the named ones before all others."""
 
     def is_replaced(self, operation_id: str) -> bool:
         """Whether a delivery has made this command, and has been rebuilt from an offset before its record since."""

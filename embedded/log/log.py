@@ -145,8 +145,8 @@ class _Port:
     async def answer(self, request: Timed[Any]) -> Any:
         return await self.log._answer_client(request)
 
-    def status(self) -> LogStatus | None:
-        return status_of(self.log._service.deliveries) if self.log._service else None
+    def status(self, cursors: Iterable[str] = ()) -> LogStatus | None:
+        return status_of(self.log._service.deliveries, {*cursors}) if self.log._service else None
 
     def is_replaced(self, operation_id: str) -> bool:
         positions = self.log._machine.positions

@@ -17,11 +17,11 @@ CURSORS_SHOWN, CURSORS_REPORTED = 1000, 20
 """A status has at most so many cursors, and findings about so many."""
 
 
-def status_of(site: Deliveries) -> LogStatus | None:
+def status_of(site: Deliveries, named: set[str]) -> LogStatus | None:
     if (positions := site.machine.positions) is None:
         return None
     cursors = [(name, _cursor(site, positions, each)) for name, each in positions.cursors.copy().items()]
-    shown = nlargest(CURSORS_SHOWN, cursors, key=lambda each: (each[1].lost, each[1].lag))
+    shown = nlargest(CURSORS_SHOWN, cursors, key=lambda each: (each[0] in named, each[1].lost, each[1].lag))
     deliveries = {name: _delivery(site, name) for name in sorted(site.rows)}
     return LogStatus(*positions.head[:3], dict(sorted(shown)), len(cursors), deliveries, bool(_full_nodes(site)))
 

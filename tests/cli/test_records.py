@@ -405,6 +405,19 @@ async def test_the_remedy_for_a_streams_truncated_records_gives_an_offset(sh):
         assert (await client.status()).log.cursors["c"].stream == "s"
 
 
+async def test_a_cursor_that_a_status_leaves_out_is_checked_and_keeps_its_stream(sh, monkeypatch):
+    monkeypatch.setattr("fencepost.embedded.log.reporting.CURSORS_SHOWN", 1)
+    await sh("record append x x")
+    await sh("record append 1 --stream s")
+    await sh("cursor set behind 0")
+    async with sh.cluster.client() as client:
+        await client.call("cursor.save", {"name": "c", "offset": 3, "stream": "s"})
+        assert "cursor c" in (await sh("check health c")).stdout
+        await sh("cursor set c 2")
+        await sh("cursor delete behind")
+        assert (await client.status()).log.cursors["c"].stream == "s"
+
+
 async def test_a_full_log_refuses_appends_until_there_is_room(sh, monkeypatch):
     await sh("record append a b")
     with monkeypatch.context() as patch:

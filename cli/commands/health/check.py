@@ -10,7 +10,7 @@ from ....api.findings import stateless_in
 from ....api.members import Member
 from ....api.remedies import with_direct_remedies
 from ....api.resources import GetFences
-from ....api.status import Status
+from ....api.status import GetStatus, Status
 from ....base.errors import CheckFailed, NotFound
 from ....client.api import Client
 from ....outbox.health.nodes import LAG_ENTRIES_MAX
@@ -114,7 +114,7 @@ def ready(session: Session) -> None:
 @click.option("--allow", multiple=True, type=click.Choice(["degraded", "paused"]), help="Let this state pass too.")
 @click.option("--strict", is_flag=True, help="Also fail while anything waits for a person, such as a dead letter.")
 def health(session: Session, names: Sequence[str], allow: Sequence[str], strict: bool) -> None:
-    status = session.run(_assessed_status)
+    status = session.run(lambda client: _assessed_status(client, GetStatus(cursors=names)))
     assessed = health_notes.of_named(status, names) if names else health_notes.of_all(status)
     readings = [each.redacted() for each in assessed]
     if unknown := sorted(set(names) - {each.name for each in readings}):
@@ -131,14 +131,14 @@ def health(session: Session, names: Sequence[str], allow: Sequence[str], strict:
     _show(session, "health", rows, "not healthy", "fencepost status", *footer, findings=findings)
 
 
-async def _assessed_status(client: Client) -> Status:
+async def _assessed_status(client: Client, query: GetStatus) -> Status:
     """Give a new leader a moment to gather its facts. Otherwise a node that keeps restarting could look healthy."""
-    status = await client.status()
+    status = await client.ask(query)
     for _ in range(round(STARTING_S / _POLL_S)):
         if not _is_starting(status):
             break
         await asyncio.sleep(_POLL_S)
-        status = await client.status()
+        status = await client.ask(query)
     return with_direct_remedies(status)
 
 

@@ -162,7 +162,7 @@ def set_cursor(session: Session, name: str, offset: int) -> None:
 
 def _stream_of(session: Session, name: str) -> str:
     """The stream that a cursor follows. If it were dropped, other streams' records would count as lag, and as lost."""
-    log = session.ask(GetStatus()).log
+    log = session.ask(GetStatus(cursors=[name])).log
     return log.cursors[name].stream if log is not None and name in log.cursors else ""
 
 
