@@ -4,6 +4,7 @@ The node that leads when the outcome is applied writes it, so around a failover 
 """
 
 from collections import defaultdict, deque
+from collections.abc import Callable
 from enum import StrEnum
 from itertools import batched
 from typing import Any
@@ -53,8 +54,9 @@ class Lines(StrEnum):
 class CommandLog(LoopObserver):
     """Buffers lines during a turn and writes them after it."""
 
-    def __init__(self, loop: RaftLoop, lines: Lines) -> None:
-        self._loop = loop
+    def __init__(self, loop: RaftLoop, lines: Lines, is_replaced: Callable[[str], bool] = lambda name: False) -> None:
+        """``is_replaced`` says whether the rebuild of a delivery does a command's work again."""
+        self._loop, self._is_replaced = loop, is_replaced
         self._lines = lines
         self._waiting: deque[dict[str, Any]] = deque()
         self._is_due = False
@@ -96,6 +98,9 @@ class CommandLog(LoopObserver):
     def _keep(self, command: CommandRecord) -> None:
         """Format the line now, because the command may be redriven before it is written."""
         line, traceback = line_of(command), failures.take(command.operation_id)
+        if command.state is not CommandState.SUCCEEDED and self._is_replaced(command.operation_id):
+            line["replaced"] = True
+            line.pop("next_step", None)
         if traceback and _needs_a_person(line):
             line["exception"] = traceback
         self._waiting.append(line)
@@ -172,7 +177,7 @@ def _is_cancelled_timer(state: str, resource: str, effect: str) -> bool:
 
 def _needs_a_person(line: dict[str, Any]) -> bool:
     """A failure is an answer, which a follow-up can report. Nothing reports the failure of the follow-up itself."""
-    state = line["state"]
+    state = "" if "replaced" in line else line["state"]
     return state in (CommandState.DEAD, CommandState.IN_DOUBT) or (state == CommandState.FAILED and "follows" in line)
 
 
@@ -181,9 +186,6 @@ def _write(line: dict[str, Any]) -> None:
         line["state"], line["resource"], line["effect"]
     ):
         _LOG.info("command finished", **line)
-    elif line["state"] == CommandState.IN_DOUBT.value:
-        _LOG.error("command_in_doubt", **line)
-    elif _needs_a_person(line):
-        _LOG.error("command finished", **line)
     else:
-        _LOG.warning("command finished", **line)
+        event = "command_in_doubt" if line["state"] == CommandState.IN_DOUBT.value else "command finished"
+        (_LOG.error if _needs_a_person(line) else _LOG.warning)(event, **line)

@@ -237,7 +237,7 @@ async def test_a_rebuild_uses_new_ids_and_ends_the_earlier_commands_of_its_recor
 
 
 @simulated
-async def test_a_rebuild_gives_up_the_commands_that_may_have_been_applied_and_waits_for_a_running_one():
+async def test_a_rebuild_gives_up_the_commands_that_may_have_been_applied_and_waits_for_a_running_one(caplog):
     target, released = Target(), asyncio.Event()
     target.failure = lambda record: TimeoutError()
     async with delivering_to(target) as cluster, cluster.client() as client:
@@ -251,11 +251,13 @@ async def test_a_rebuild_gives_up_the_commands_that_may_have_been_applied_and_wa
             await log.rebuild_delivery("target")
         released.set()
         await cluster.restart(await cluster.leader())
+        caplog.clear()
         assert await log.rebuild_delivery("target") == 6
         target.failure = lambda record: None
         await client.resume("target")
         await pass_time(5)
         assert (target.offsets, await findings_in(cluster)) == ([1, 2, 3, 4, 5, 6], {})
+        assert {each.levelname for each in caplog.records if "delivery:target" in each.getMessage()} == {"WARNING"}
 
 
 @simulated
