@@ -253,7 +253,7 @@ class WiredNode:
         loop.observe(SnapshotPacer(loop, self.machine, lambda: staging.host.snapshot_bytes if staging else 0))
         loop.observe(DiskPurger(loop, self.machine, self.log_store, self.snapshots))
         loop.observe(AddressRecorder(loop, self.transport.sightings))
-        log = CommandLog(loop, settings.log_commands)
+        log = CommandLog(loop, settings.log_commands, self._is_replaced)
         # The order matters: clients are answered before effects start, so clients can send more while the effects run.
         answering = self.submissions, self.service.frames
         for observer in (self.peers, *answering, self.effects, self.divergence, self.measures, self.events, log):
@@ -310,6 +310,9 @@ class WiredNode:
             )
             target.deliveries = Deliveries(loop, append, self.machine, ports.proposals, *calls)
 
+    def _is_replaced(self, operation_id: str) -> bool:
+        return self.records is not None and self.records.is_replaced(operation_id)
+
     def _own_facts(self) -> NodeFacts:
         facts = self._queries.own_facts()
         facts.out_of_descriptors = self.directory.shortage.advice()
@@ -318,6 +321,7 @@ class WiredNode:
         facts.changed_result = self.replays.difference if self.replays else None
         if self.verdicts is not None:
             self.verdicts.checker.repair.add_to(facts)
+            self.verdicts.results.add_to(facts)
         self.priorities.add_to(facts)
         return facts
 
@@ -398,7 +402,7 @@ class WiredNode:
             history=self.history.status,
             state_machine=self.identity.has_machine,
             machine_version=lambda: self.verdicts.gate.status() if self.verdicts else None,
-            log=lambda: self.records.status() if self.records else None,
+            log=lambda cursors: self.records.status(cursors) if self.records else None,
             stalled=lambda: self.staging.stalled_with_error() if self.staging else loop.applier.stalled,
             stuck_queries=lambda: self.staging.host.stuck_queries if self.staging else [],
             links=self._links,
@@ -451,7 +455,7 @@ class WiredNode:
             ReleaseCalls(lambda: self.sources, rows.require_leader),
             RepairCalls(
                 *(self._records, rows.require_leader, lambda: self.sources, queries.may_have_been_applied),
-                is_replaced=ports.records.is_replaced if ports.records else lambda operation_id: False,
+                is_replaced=self._is_replaced,
             ),
             MemberCalls(
                 *(loop, effects, address, self._addresses, self.levels.known),

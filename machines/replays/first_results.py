@@ -8,6 +8,7 @@ from contextlib import suppress
 from math import inf
 from pathlib import Path
 from struct import Struct
+from typing import Any
 
 import google_crc32c
 import msgspec
@@ -15,6 +16,7 @@ from msgspec.structs import replace
 
 from ...api.proposals.envelope import decode_result, encode_result
 from ...outbox.health.node_facts import ChangedResult
+from ...raft.core.entry import Entry, EntryKind
 from ...storage.disk import Disk, File, write_fully
 from ...storage.statefiles import TEMPORARY, create_anew
 
@@ -26,6 +28,7 @@ BLOCK_BYTES = 1 << 20
 Row = tuple[int, int, bytes]
 """An entry's index, its term, and its encoded ``ApplyResult``."""
 
+_EMBEDDED = int(EntryKind.EMBEDDED)
 _CHECK = Struct(">I")
 _HEAD = Struct(">IQ")
 """The length of a record's body, and the index of its last row, or 0 if the body is a ``ChangedResult``."""
@@ -74,7 +77,7 @@ class FirstResults:
         """Record the outcomes of those entries that have none yet."""
         if rows[0][0] <= self.last[0] and not (rows := [row for row in rows if row[0] > self.last[0]]):
             return
-        self._append(self._record(rows[-1][0], [_cut(r) if len(r[2]) > RESULT_BYTES_MAX else r for r in rows]))
+        self._append(self._record(rows[-1][0], shortened(rows)))
         self.last = rows[-1][:2]
 
     def note(self, difference: ChangedResult) -> None:
@@ -154,6 +157,15 @@ class FirstResults:
                 return
             yield last, checked[_HEAD.size :], record
             offset += total
+
+
+def rows_of(entries: list[Entry], results: list[Any]) -> list[Row]:
+    pairs = zip(entries, results, strict=True)
+    return [(each.index, each.term, result or b"") for each, result in pairs if each.kind == _EMBEDDED]
+
+
+def shortened(rows: list[Row]) -> list[Row]:
+    return [_cut(each) if len(each[2]) > RESULT_BYTES_MAX else each for each in rows]
 
 
 def _cut(row: Row) -> Row:

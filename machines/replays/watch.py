@@ -17,7 +17,7 @@ from ...storage.directory.formatting import FIRST_RESULTS
 from ...storage.directory.identity import DataDirectory
 from ..hosts.memory.overlay import Overlay
 from ..hosts.staging import Staging
-from .first_results import FirstResults
+from .first_results import FirstResults, rows_of
 from .likeness import change_between
 
 _LOG = get_logger("fencepost.embedding")
@@ -121,8 +121,7 @@ class ReplayWatch(LoopObserver):
     # -- LoopObserver -------------------------------------------------------------------------------
 
     def applied(self, entries: list[Entry], results: list[Any]) -> None:
-        pairs = zip(entries, results, strict=True)
-        if rows := [(each.index, each.term, result or b"") for each, result in pairs if each.kind == _EMBEDDED]:
+        if rows := rows_of(entries, results):
             self._do(partial(self._file.record, rows))
 
     def restored(self, snapshot: Snapshot) -> None:

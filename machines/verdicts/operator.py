@@ -214,7 +214,8 @@ class MachineCalls:
             raise NotFound(f"the cluster has no member {node!r}", next_step=_STATUS)
         if reason := self._why_not_kept(verdicts, members[node]):
             raise WrongState(f"the state of {node} cannot be kept: {reason}", next_step=_STATUS)
-        differs = any(each.difference for each in members.values()) or any(e.changed_result for e in self.reports())
+        is_apart = any(each.changed_result or (each.overruled and each.overruled.is_apart) for each in self.reports())
+        differs = is_apart or any(each.difference for each in members.values())
         if not verdicts.lookahead.record.split and not differs:
             raise WrongState("the replicas are not split, and no member has given way", next_step=_STATUS)
         facts, report = self._facts().get(node), verdicts.decider.reports().get(node)

@@ -77,9 +77,9 @@ class Repair(Part):
                 self.overruled(drift.first, f"{described(name, drift)}, and an operator has kept it")
             self.drift.begin_after(at)
 
-    def overruled(self, index: int, reason: str) -> None:
+    def overruled(self, index: int, reason: str, *, is_apart: bool = False) -> None:
         if self._file.standing.overruled is None:
-            self._file.store(overruled=Overruled(index, reason), overruled_at=self._lookahead.read_index)
+            self._file.store(overruled=Overruled(index, reason, is_apart), overruled_at=self._lookahead.read_index)
 
     def add_to(self, facts: NodeFacts) -> None:
         facts.overruled = self._file.standing.overruled

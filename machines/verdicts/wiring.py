@@ -10,7 +10,7 @@ from ...outbox.health.facts import Stranded
 from ...outbox.state.codec import Enqueued
 from ...raft.core.entry import Entry
 from ...raft.core.events import Role
-from ...raft.core.messages import MachineMessage, Stalled
+from ...raft.core.messages import MachineMessage, NodeReport, Stalled
 from ...raft.node.apply.staging import Phase
 from ...raft.node.observers import LoopObserver
 from ...raft.ports import Randomness
@@ -27,6 +27,7 @@ from .members import Members
 from .messages import Outcomes, Report, report_in
 from .parts import Shared
 from .rations import Rations
+from .results import ResultWatch
 from .scans import Scans
 from .sequencer import Sequencer
 from .stalling import StallWatch
@@ -70,6 +71,10 @@ class Verdicts:
         self.observers: list[LoopObserver] = [checker, self.decider, self.gate, self.sequencer, self.stalls]
         if program.compares:
             self.observers.append(Scans(shared, self.decider, checker))
+        self.results = ResultWatch(shared, checker.repair)
+        if program.engine is None:
+            self.observers.append(self.results)
+            loop.listen(NodeReport, self.results.heard)
         if staging.keeps_files or program.abandons:
             self.observers.append(LagWatch(loop, staging, site.directory.shortage))
 

@@ -6,6 +6,7 @@ from functools import partial
 from ...base.redaction import class_in
 from ..status import Finding, Severity
 from .facts import Facts
+from .node_facts import Overruled
 
 _DISMISS = "fencepost machine dismiss"
 AFTER_FAILED_MIGRATION = (
@@ -16,7 +17,13 @@ AFTER_CHANGED_RESULT = (
     f"start the release that gave the first results ({EXPLAIN_REPLAY}); or if a voter still has them, copy its state "
     f"with fencepost machine keep NODE; or else accept the new ones:  {_DISMISS}"
 )
-AFTER_OVERRULED = f"check that the cluster's rows are right, and correct them with proposals; then:  {_DISMISS}"
+
+
+def after_overruled(overruled: Overruled) -> str:
+    if overruled.is_apart:
+        cure = "give all nodes one program with a deterministic apply"
+        return f"{cure}; then choose a state with fencepost machine keep NODE, and run:  {_DISMISS}"
+    return f"check that the cluster's rows are right, and correct them with proposals; then:  {_DISMISS}"
 
 
 def after_split(*, on_leader: bool) -> str:

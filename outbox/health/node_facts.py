@@ -34,11 +34,12 @@ class Overruled(Struct, frozen=True):
     """A sign that the cluster may have kept the wrong state at this entry.
 
     Either the node gave way to a tie, a minority or an unconfirmed copy, or an operator has kept its state although it
-    contradicts what callers were told.
+    contradicts what callers were told. If it `is_apart`, another node has another result, and neither has given way.
     """
 
     entry: Int64
     reason: str
+    is_apart: bool = False
 
 
 class Drift(Struct, frozen=True):
@@ -89,6 +90,8 @@ class NodeFacts(Struct, kw_only=True, omit_defaults=True):
     overruled: Overruled | None = None
     drift: Drift | None = None
     tables: Tables | None = None
+    results: Sequence[tuple[int, int, bytes]] = ()
+    """The index, term and outcome of the latest proposals, unless the machine is a ``SqliteMachine``."""
     rivals: dict[str, str] = {}
     """The nodes of a second cluster of this id that dial this node, each with the reason."""
     priority: int = 0

@@ -13,7 +13,7 @@ from ...base.settings import format_duration
 from ...raft.reports import Clocks
 from ..status import Finding, Severity
 from .facts import Facts
-from .machine import AFTER_CHANGED_RESULT, AFTER_OVERRULED
+from .machine import AFTER_CHANGED_RESULT, after_overruled
 from .node_facts import NodeFacts
 
 LAG_ENTRIES_MAX = 10_000
@@ -150,7 +150,7 @@ def _of_node(node: NodeFacts) -> Iterator[Finding]:
         message = f"{node.node} has replayed its log with other results; first, entry {changed.entry} {changed.change}"
         yield found("replay-differs", message, AFTER_CHANGED_RESULT)
     if overruled := node.overruled:
-        yield found("overruled", overruled.reason, AFTER_OVERRULED)
+        yield found("overruled", overruled.reason, after_overruled(overruled))
     if node.out_of_descriptors:
         cause, _, remedy = node.out_of_descriptors.partition("; ")
         yield found("descriptors", f"{node.node} cannot open files: {cause}", remedy)

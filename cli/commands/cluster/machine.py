@@ -20,7 +20,7 @@ from ....api.machine import (
 from ....api.method import to_wire
 from ....base.errors import CheckFailed, NoEndpoint, NoLeader
 from ....client.api import Client
-from ....outbox.health.machine import AFTER_CHANGED_RESULT, AFTER_FAILED_MIGRATION, AFTER_OVERRULED, after_split
+from ....outbox.health.machine import AFTER_CHANGED_RESULT, AFTER_FAILED_MIGRATION, after_overruled, after_split
 from ...app import Session, at_terminal, confirm, dry_run_option, subcommand, yes_option
 from .member import refusal_text, refused_members
 
@@ -100,8 +100,7 @@ def _remedies(body: MachineStatus) -> Iterator[str]:
     if body.findings.split:
         yield from body.differences
         yield after_split(on_leader=body.admitted is not None and body.admitted.apply_on == "leader")
-    if body.findings.overruled:
-        yield AFTER_OVERRULED
+    yield from dict.fromkeys(map(after_overruled, body.findings.overruled.values()))
     if body.findings.changed_results:
         yield AFTER_CHANGED_RESULT
 
