@@ -111,3 +111,11 @@ def test_the_stored_form_of_both_indexes():
     hashed = id_index.hash_of(b"1").to_bytes(8, "little")
     assert msgspec.msgpack.decode(dropped) == [0, 64, None, hashed + value.to_bytes(8, "little")]
     assert msgspec.msgpack.decode(commands) == [0, 64, None, b""]
+
+
+def test_an_expired_uuid7_from_a_clock_that_was_ahead_is_not_applied_again():
+    machine, early = newest(), new_operation_id(NOON + 30 * S)
+    for index, name in enumerate((early, "b", "c", "d"), 1):
+        say(machine, index, proposal("a", 1, name, FEW), NOON)
+    say(machine, 5, proposal("a", 1, "e", FEW), NOON + 102 * S)
+    assert say(machine, 6, proposal("a", 1, early, FEW), NOON + 102 * S).status == Status.EXPIRED

@@ -1,7 +1,11 @@
 """Kept rows go after ``keep_rows``, except those of unfinished commands, which a backup of any age then gets back."""
 
+import asyncio
+from types import SimpleNamespace
+
 import pytest
 
+from fencepost import CommandState
 from fencepost.base.units import SECOND
 from fencepost.sources import pruning, sqlite
 from fencepost.sources.agreement import exchange
@@ -61,6 +65,41 @@ def test_row_goes_once_its_command_has_finished_and_its_ending_after_it(sim):
     assert kept(sim) == ["renew"]
     sim.work(4 * KEEP_S)
     assert (state(sim, "renew"), kept(sim), endings(sim)) == ("succeeded", [], [])
+
+
+async def test_row_stays_between_the_end_of_its_command_and_the_start_of_its_follow_up():
+    class Table:
+        pruned = ()
+
+        async def kept_before(self, before, after):
+            return [(1, 1, "just-ended"), (1, 2, "long-ended")]
+
+        async def prune_rows(self, rows):
+            self.pruned = rows
+            return True
+
+    def ended(at_s):
+        return SimpleNamespace(state=CommandState.SUCCEEDED, finished_ns=at_s * SECOND, rows=())
+
+    known = {"just-ended": ended(100), "long-ended": ended(1)}
+    machine = SimpleNamespace(by_id=known, commands=known, pending={}, dead={}, failed_follow_ups={})
+    pruner = pruning.KeptPruner(KEEP_S * SECOND, machine, lambda: 100 * SECOND, asyncio.get_running_loop(), None)
+    await pruner.step(table := Table())
+    assert table.pruned == [(1, 2)]
+
+
+def test_ending_of_a_dead_letter_stays_while_it_cannot_be_stored_again(sim, monkeypatch):
+    async def locked(table, text, time_ns):
+        return False
+
+    sim.doubting.add("dead")
+    sim.order("dead", "mail", lane="")
+    sim.work()
+    assert sim.call("command.resolve", id="dead", note="no", **{"as": "failed"}).done
+    sim.work(1)
+    monkeypatch.setattr(sqlite.SqliteTable, "keep_endings", locked)
+    sim.work(4 * KEEP_S)
+    assert any('"id":"dead"' in text for text in endings(sim))
 
 
 def test_row_stays_for_an_unfinished_follow_up_and_only_that_is_left_to_do_after_a_restore(sim):

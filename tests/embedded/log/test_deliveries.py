@@ -213,6 +213,36 @@ async def test_a_field_that_the_leaders_program_lacks_is_not_dropped():
 
 
 @simulated
+async def test_a_record_whose_command_was_not_admitted_is_submitted_again(monkeypatch):
+    monkeypatch.setattr(delivering.Deliverer, "_room", lambda self: (10**9,) * 3)
+    async with delivering_to(target := Target(max_pending=4), 1) as cluster:
+        await fill(cluster.machines["n1"], 20, streams=1)
+        await pass_time(10)
+        assert [each.offset for each in target.taken.values()] == list(range(1, 21))
+
+
+@simulated
+async def test_the_offset_from_before_a_rebuild_is_not_saved_after_it(monkeypatch):
+    async def slowly(*arguments):
+        await pass_time(3)
+        return await end_earlier_rounds(*arguments)
+
+    end_earlier_rounds = delivering.end_earlier_rounds
+    monkeypatch.setattr(delivering, "SAVE_EVERY_S", 2)
+    async with delivering_to(target := Target(), 1) as cluster, cluster.client() as client:
+        log = cluster.machines["n1"]
+        for _ in range(2):  # The second offset waits for the pause after the first save.
+            await fill(log, 2)
+            await pass_time(0.3)
+        monkeypatch.setattr(delivering, "end_earlier_rounds", slowly)
+        await client.pause("target")
+        await log.rebuild_delivery("target")
+        await client.resume("target")
+        await pass_time(10)
+        assert target.offsets == [1, 1, 2, 2, 3, 3, 4, 4]
+
+
+@simulated
 async def test_a_rebuild_uses_new_ids_and_ends_the_earlier_commands_of_its_records_only():
     target = Target(retry=Retry(max_attempts=1))
     target.failure = lambda record: Retryable("down") if record.offset == 5 else None

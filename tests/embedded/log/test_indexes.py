@@ -132,3 +132,17 @@ def test_an_id_that_only_shares_a_hash_is_refused_and_never_taken_for_a_repeat(t
         replica.apply(None)
         statuses = [replica.apply(Appends([Append(name, [b"x"])]))[0].status for name in ("a", "b", "a")]
     assert statuses == [AppendStatus.APPENDED, AppendStatus.ID_REUSED, AppendStatus.REPLAYED]
+
+
+def test_a_view_from_before_a_streams_tip_was_stored_does_not_take_the_stream_for_empty(tmp_path):
+    with closing(Replica(tmp_path / "a")) as replica:
+        replica.apply(None)
+        replica.apply(Appends([Append("first", [b"x"], None, "ada")]))
+        with replica.machine.view() as old:
+            assert tables.head_of(old).last == 1
+            for number in range(60):
+                replica.apply(Appends([Append(f"id-{number}", [b"x"], None, f"s{number}")]))
+            glimpse = partial(replica.machine.state.tips.glimpse, "ada")
+            assert glimpse().tip.version == 0
+            assert queries.find(ReadRecords(stream="ada"), 1, glimpse, old) == glimpse()
+        assert replica.read(ReadRecords(stream="ada")) == (1, [(1, 1)])
