@@ -83,7 +83,7 @@ class Layout:
     id_at: int = 0
     is_workbook: bool = False
     hidden: set[int] = field(default_factory=set)
-    """The lines that a workbook hides, for example with a filter."""
+    """The lines that a workbook hides, for example with a filter, or strikes through."""
     is_results_file: bool = False
     rows: dict[int, str | list[str]] | None = None
     """By line number, the JSON text or the cells of the rows that have been read. None without a results file."""

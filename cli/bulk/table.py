@@ -233,8 +233,10 @@ class Table:
 
     def _see_cells(self, lines: Sequence[int], columns: Sequence[Sequence[str]]) -> None:
         if line := min(self._layout.hidden.intersection(lines) - self._reading.keep_lines, default=0):
-            advice = f"unhide or delete all such rows, or for this one pass --keep-line {line} or --skip-line {line}"
-            self._faults.setdefault(-1, Doubt(f"the sheet hides this row, as a filter does: {advice}", line=line))
+            advice = f"restore or delete all such rows, or for this one pass --keep-line {line} or --skip-line {line}"
+            self._faults.setdefault(
+                -1, Doubt(f"this row is hidden, filtered out or struck through: {advice}", line=line)
+            )
         for at, column in self._columns:
             column.see(lines, columns[at])
         for at in self._positions.values():

@@ -37,7 +37,10 @@ _UNSEEN = (b"hidden=", b"mergeCell")
 
 
 def read_workbook(stream: IO[bytes], sheet: str, stack: ExitStack) -> tuple[Callable[[], Iterator[TextRow]], set[int]]:
-    """Returns a function that iterates over the rows, and the hidden lines. Parsing is slow, so rows wait in a file."""
+    """Returns a function that iterates over the rows, and the lines that are hidden or struck through.
+
+    Parsing is slow, so the rows wait in a file.
+    """
     try:
         from openpyxl import load_workbook
     except ImportError:
@@ -55,9 +58,12 @@ def read_workbook(stream: IO[bytes], sheet: str, stack: ExitStack) -> tuple[Call
             for each in book.worksheets:
                 each.reset_dimensions()  # Some programs state too few rows, and the others would be dropped.
             hidden, merged = _hidden_and_merged(chosen := _chosen(book.worksheets, sheet))
-            texts = ((line, _texts(row, merged.get(line, ()))) for line, row in enumerate(chosen.iter_rows(), 1))
-            for rows in batched(texts, 100, strict=False):
-                pickle.dump(rows, copy)
+            styles = (archive.open(name) for name in archive.namelist() if name.endswith("styles.xml"))
+            may_strike = any(_has_any(each, (b"strike",)) for each in styles)
+            for rows in batched(enumerate(chosen.iter_rows(), 1), 100, strict=False):
+                pickle.dump([(line, _texts(row, merged.get(line, ()))) for line, row in rows], copy)
+                if may_strike:
+                    hidden.update(line for line, row in rows if any(x.value and x.font.strike for x in row))
     except CommandInvalid:
         raise
     except Exception as error:  # The library passes on whatever its parsers raise.

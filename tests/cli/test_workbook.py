@@ -7,6 +7,8 @@ import zipfile
 from datetime import date, datetime
 
 import pytest
+from openpyxl import load_workbook
+from openpyxl.styles import Font
 
 from fencepost.base.errors import CommandInvalid
 
@@ -111,6 +113,14 @@ def test_a_hidden_row_is_a_doubt_unless_it_is_no_command(hiding):
         workbook([*rows[:2], [], *rows[2:], ["Total", 21]]), b'<row r="([36])"', rb'<row r="\1" hidden="1"'
     )
     assert read(data, {"v": "number"}).column("v") == ["5", "7", "9"]
+
+
+def test_a_row_that_is_struck_through_is_a_doubt():
+    book = load_workbook(io.BytesIO(workbook([["id", "v"], ["r1", 5], ["r2", 7], ["r3", 9]])))
+    book.active["B3"].font = book.active["C4"].font = Font(strike=True)
+    book.save(saved := io.BytesIO())
+    assert "struck through" in read(saved.getvalue(), {"v": "number"}).doubts[3]
+    assert read(saved.getvalue(), {"v": "number"}, skip_lines={3}).column("v") == ["5", "9"]
 
 
 def test_a_cell_that_is_merged_with_the_one_above_is_a_doubt_if_the_effect_reads_it():
