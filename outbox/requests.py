@@ -8,6 +8,9 @@ from ..base.values import json_or_text
 from .state.command_state import CommandState
 from .status import Cause
 
+ID_KNOWN = "the resource knew the id already, and answered from its record of an earlier request"
+"""With ``reuse_ids_after``, a note in a command's history, and the detail of its success. It cannot be reworded."""
+
 
 class Wait(IntEnum):
     """How long a submission waits for its answer."""

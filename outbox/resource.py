@@ -21,6 +21,15 @@ class Guarantee(StrEnum):
     """Checks neither the token nor the operation id."""
 
 
+class Reuse(NamedTuple):
+    """A ledger's record is of an earlier use of its id if it lies before the position (``incarnation``, ``below``)."""
+
+    since: int
+    """Records of incarnations before this one are excepted."""
+    incarnation: int
+    below: int
+
+
 class Attempt(NamedTuple):
     """One attempt to execute a command. The token is passed with the batch."""
 
@@ -61,6 +70,11 @@ class Attempt(NamedTuple):
         """The :func:`execution_of` the run whose lost effect this attempt may replace; empty if there is none."""
         return ""
 
+    @property
+    def _reuse(self) -> Reuse | None:
+        """The records under the attempt's id that a ledger must not take for this command's."""
+        return None
+
 
 def execution_of(lane_position: int, operation_id: str) -> str:
     """Names one run of a command. The id alone would not, because it can be used again after the retention."""
@@ -70,6 +84,7 @@ def execution_of(lane_position: int, operation_id: str) -> str:
 class AttemptWithMetadata(CarriesMetadata, Attempt):
     _start_by = math.inf
     _server = _redoes = ""
+    _reuse: Reuse | None = None
 
     @classmethod
     def of(
@@ -79,15 +94,17 @@ class AttemptWithMetadata(CarriesMetadata, Attempt):
         start_by: float = math.inf,
         server: str = "",
         redoes: str = "",
+        reuse: Reuse | None = None,
     ) -> Attempt:
         attempt = tuple.__new__(cls, fields)
-        attempt._start_by, attempt._server, attempt._redoes = start_by, server, redoes
+        attempt._start_by, attempt._server, attempt._redoes, attempt._reuse = start_by, server, redoes, reuse
         attempt.metadata = dict(metadata)  # A copy, because a resource must not be able to change replicated state.
         return attempt
 
     def _replace(self, **changes: Any) -> Self:
         copy = super()._replace(**changes)
         copy._start_by, copy._server, copy._redoes = self._start_by, self._server, self._redoes
+        copy._reuse = self._reuse
         return copy
 
 

@@ -20,7 +20,7 @@ from ...outbox.status import Exposure
 from ...resources.common.ledger.pruning import PruneResult, Row, choose_pruned
 from ...resources.common.ledger.records import check_fence, check_kept, check_release
 from ...resources.common.outcomes import Known, doubt, replay, superseded, waits
-from ...resources.common.sql.ledger import check_format, fence_in, refusal_row
+from ...resources.common.sql.ledger import RETIRE, check_format, fence_in, refusal_row
 from ...resources.common.sql.successes import check_primary, ids_of, lanes_of
 from ...resources.postgres import definers, guard_tables, sharing
 from ...resources.postgres import tables as postgres
@@ -254,6 +254,8 @@ class LedgerSteps:
         The row lock makes a standby, which may lag, refuse the read. It also makes our commit wait for a synchronous
         standby, which may still lack the record if the writer's own wait was cancelled.
         """
+        if attempt._reuse:
+            yield self._sql(RETIRE, attempt.operation_id, self._name, *attempt._reuse)
         in_hex = "hex({})" if self._sqlite else "encode({}, 'hex')"
         sql = _READ_RECORD.format(*map(in_hex.format, Known._fields)) + ("" if self._sqlite else " FOR SHARE")
         rows = yield self._sql(sql, attempt.operation_id, self._name)

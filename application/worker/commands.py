@@ -111,7 +111,10 @@ async def _finish(runner: HandlerRunner, leader: Leader, job: Job, call: Call | 
         outcome = waits(explained(error))
     if outcome.status is AttemptStatus.SUCCEEDED:
         return Verdict(
-            outcome="done", result=msgspec.Raw(outcome.result), result_omitted=outcome.result == OMITTED_RESULT
+            outcome="done",
+            result=msgspec.Raw(outcome.result),
+            result_omitted=outcome.result == OMITTED_RESULT,
+            replayed=outcome.replayed,
         )
     error_text, after_s = storable(outcome.error), protocol.seconds_of(outcome.pause_ns)
     return Verdict(outcome=_OUTCOMES[outcome.status], error=error_text, after_s=after_s, final=outcome.final)

@@ -11,7 +11,7 @@ from functools import partial
 from ...base.errors import CommandFailed, FencepostError
 from ...base.metadata import without_trace
 from ...client.lanes import REFUSALS
-from ...outbox.requests import Answer, Wait
+from ...outbox.requests import ID_KNOWN, Answer, Wait
 from ...outbox.state.codec import Command
 from ...outbox.state.record import TERMINAL
 from .journal import Journal, Recorded
@@ -177,11 +177,12 @@ class BulkRun:
                 self._end(row, Fate.UNKNOWN, error)
                 return
         self._on_progress()
+        replayed = replayed or answer.detail == ID_KNOWN
         fate, failure = Fate.REPLAYED if replayed else Fate.DONE, None
         if answer.code:
             fate = Fate.FAILED
             failure = CommandFailed(f"committed at index {answer.index}, then {answer.state}: {answer.detail}")
-        status = Status(answer.state, answer.result.decode(errors="replace"), answer.detail)
+        status = Status(answer.state, answer.result.decode(errors="replace"), answer.code and answer.detail)
         if self._journal is not None and self._wait is Wait.DONE:
             self._journal.record(row, Recorded(command.operation_id, fate, status))
         self._count(LineOutcome(row.line, command.operation_id, fate, failure, status, replayed))

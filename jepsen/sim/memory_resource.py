@@ -92,7 +92,7 @@ class FakeResource:
             still_holds(self.name, self.store.fences.get(self.name), self._cluster_id, *claimed)
         elif self.guarantee is Guarantee.FENCED:
             return UNKNOWN
-        first = self.store.first.get((self.name, attempt.operation_id))
+        first = self._record_of(attempt)
         return answer(attempt, None if first is None else Known(first.digest, first.result), FencingToken(0, 0))
 
     async def fence(self) -> Fence | None:
@@ -188,9 +188,20 @@ class FakeResource:
             return False
         return True
 
+    def _record_of(self, attempt: Attempt) -> AcceptedOperation | None:
+        """The record under the attempt's id. That of an earlier use is dropped."""
+        first, key, reuse = self.store.first, (self.name, attempt.operation_id), attempt._reuse
+        if (
+            reuse
+            and key in first
+            and (reuse.since, 0) <= (first[key].token.incarnation, first[key].log_index) < reuse[1:]
+        ):
+            del first[key]
+        return first.get(key)
+
     def _apply(self, token: FencingToken, holder: str, attempt: Attempt) -> AttemptOutcome:
         store = self.store
-        known = store.first.get((self.name, attempt.operation_id))
+        known = self._record_of(attempt)
         if known is not None and self.guarantee is not Guarantee.NAKED:
             return replay(attempt, Known(known.digest, known.result))
         place = (token.incarnation, attempt.index)

@@ -32,6 +32,7 @@ from ..state.codec import Command, Dispatch, DispatchRow, Outcome, OutcomeRow
 from ..state.command_state import CommandState
 from ..state.record import TERMINAL, CommandRecord
 from ..state.redone import redone_execution
+from ..state.reuse import reuse_of
 from ..state.transitions import AttemptVerdict
 from ..state.uncertainty import Doubt, may_have_been_applied, predates_guarantee
 from .authority import Authority
@@ -341,6 +342,7 @@ class Dispatcher:
         batch, now_ns = Batch(commands, []), self._proposer.latest_time_ns()
         rows: list[Any] = []  # Plain tuples are encoded like named ones, and are faster to make.
         server, may_be_redone = self._ledger.checked_server, machine.losses.by_number and self._ledger.is_possible
+        may_be_reused = machine.retention.reuse_after_ns and capabilities(self._resource)._has_ledger
         for each in commands:
             age_ns = 0
             # A command that was submitted in this term and never attempted is the common case, and leaves no doubt.
@@ -348,7 +350,8 @@ class Dispatcher:
             if not is_new and (doubt := may_have_been_applied(machine, each, term)):
                 batch.doubts[each.index], age_ns = doubt, self._age_ns(each)
             redoes = redone_execution(machine, each, is_retry=not is_new) if may_be_redone else ""
-            batch.attempts.append(attempt_of(each, each.attempt + 1, age_ns, now_ns, server, redoes))
+            reuse = reuse_of(machine, each, self._reports.start) if may_be_reused else None
+            batch.attempts.append(attempt_of(each, each.attempt + 1, age_ns, now_ns, server, redoes, reuse))
             rows.append((each.index, each.attempt + 1))
         # A fenced resource checks the token and the id atomically with the effect. So the batch can safely be executed
         # before its dispatch entry commits.
@@ -520,7 +523,7 @@ class Dispatcher:
             self._end(batch)
             self.late(batch)
             return
-        if self._reports.is_restored and (marks := self._reports.resubmitted(batch)):
+        if marks := self._reports.resubmitted(batch):
             self._dispatches.flush()  # A mark counts only for a command that is dispatched.
             propose(self._proposer, Outcome(self._resource.name, self._authority.token, marks))
         refusal_is_definite = capabilities(self._resource).refusal_is_definite and not batch.raised

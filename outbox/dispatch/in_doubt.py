@@ -12,8 +12,9 @@ from ..resource import QUERY_FAILED, QueryableResource, QueryResult, QueryStatus
 from ..state.codec import Resolve
 from ..state.command_state import CommandState
 from ..state.record import CommandRecord
+from ..state.reuse import reuse_of
 from ..state.transitions import Ruling
-from ..state.uncertainty import predates_guarantee
+from ..state.uncertainty import incarnation_start, predates_guarantee
 from .authority import Authority
 from .calls.batch import attempt_of, checked_answer
 from .calls.timeouts import ANSWER_TIMEOUT_S, bounded
@@ -85,9 +86,12 @@ class InDoubtResolver:
         The result is None after an error or a timeout. The answer "not applied" is changed to UNKNOWN if an attempt
         could still arrive at the resource.
         """
-        resource, attempt = self._resource, attempt_of(command, command.attempt, server=self._ledger.checked_server)
+        resource, machine = self._resource, self._context.machine
         assert resource is not None
         token, holder = self._authority.token, self._authority.holder
+        start = incarnation_start(machine, *token, self._context.node_loop.cluster_time_ns())
+        reuse = reuse_of(machine, command, start) if capabilities(resource)._has_ledger else None
+        attempt = attempt_of(command, command.attempt, server=self._ledger.checked_server, reuse=reuse)
         unanswered, ruled_out = command.index in self._context.unanswered, False
 
         def answered(answer: QueryResult | None, error: BaseException | None) -> None:

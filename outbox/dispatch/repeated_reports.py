@@ -16,6 +16,7 @@ from collections.abc import Sequence
 
 from ...base.token import FIRST_INCARNATION, FencingToken
 from ..capabilities import Success, capabilities
+from ..requests import ID_KNOWN
 from ..resource import AttemptOutcome, AttemptStatus, FinalRejection, Guarantee, QueryStatus, Resource
 from ..state.codec import OMITTED_RESULT, OutcomeRow
 from ..state.command_state import CommandState
@@ -24,6 +25,7 @@ from ..state.follow_ups import follow_ups_of, origin_of
 from ..state.on_end import is_follow_up_id
 from ..state.record import AT_REST, CommandRecord, HistoryRow
 from ..state.replacement import may_have_been_replaced, replacement_ids
+from ..state.reuse import reuse_of
 from ..state.revival import ID_REFUSED, replaced_note
 from ..state.transitions import AttemptVerdict
 from ..state.uncertainty import UNRECORDED, incarnation_start
@@ -51,7 +53,7 @@ class RepeatedReports:
     def __init__(self, context: EffectsContext, resource: Resource, token: FencingToken) -> None:
         self._context, self._machine, self._resource = context, context.machine, resource
         self.is_restored = token.incarnation > FIRST_INCARNATION
-        self._start = incarnation_start(self._machine, *token, context.node_loop.cluster_time_ns())
+        self.start = incarnation_start(self._machine, *token, context.node_loop.cluster_time_ns())
 
     def _first_with_unknown_past(self, command: CommandRecord) -> CommandRecord | None:
         """The earliest command that may have ended in the lost time, in the chain that leads to this follow-up."""
@@ -63,17 +65,25 @@ class RepeatedReports:
     def resubmitted(self, batch: Batch) -> list[OutcomeRow]:
         """The rows that mark the commands whose resource has had them before, although this log has sent them once.
 
-        Such a command has ended in the lost time too, so its follow-ups may have run.
+        Such a command has ended in the lost time too, so its follow-ups may have run. Or its id was reused, and its
+        client must learn that the success is not a new one.
         """
+        if not (self.is_restored or self._machine.retention.reuse_after_ns):
+            return []
         return [
-            OutcomeRow(command.index, attempt.number, AttemptVerdict.NO_RESPONSE, b"", UNRECORDED, 0)
+            OutcomeRow(command.index, attempt.number, AttemptVerdict.NO_RESPONSE, b"", note, 0)
             for command, attempt, outcome in zip(batch.commands, batch.attempts, batch.outcomes, strict=True)
             if outcome.replayed
             and outcome.status == AttemptStatus.SUCCEEDED
             and not (command.index in batch.doubts or command.cancel_ns)
-            and (command.resource, command.effect) in self._machine.on_end
-            and self._start.may_have_lost(command.operation_id, command.submitted_ns)
+            and (note := self._note_on_repeat(command))
         ]
+
+    def _note_on_repeat(self, command: CommandRecord) -> str:
+        has_follow_ups = (command.resource, command.effect) in self._machine.on_end
+        if has_follow_ups and self.start.may_have_lost(command.operation_id, command.submitted_ns):
+            return UNRECORDED
+        return ID_KNOWN if reuse_of(self._machine, command, self.start) else ""
 
     def successors(self, commands: Sequence[CommandRecord]) -> dict[str, list[str]]:
         """For each command that may have been overtaken, the ids of the later endings or of the replacements."""
@@ -90,7 +100,7 @@ class RepeatedReports:
         if not capabilities(self._resource)._has_ledger:
             return []
         ids = (each.operation_id for each in commands if not each.receipt and not is_follow_up_id(each.operation_id))
-        return [each for each in ids if may_have_been_replaced(machine, each, self._start, now_ns)]
+        return [each for each in ids if may_have_been_replaced(machine, each, self.start, now_ns)]
 
     def _later_ids(self, follow_up: CommandRecord) -> list[str]:
         if not (reported := self._reported_by(follow_up)):

@@ -13,7 +13,17 @@ from ...raft.node.calls import request_failure
 from ...raft.node.loop import RaftLoop
 from ...raft.node.observers import LoopObserver
 from ...raft.node.waiters.proposals import ProposalSink
-from ..requests import COMMIT_NOTICE, DONE_WITH_NOTICE, Answer, AnswerStatus, Connection, Key, SubmitRequest, Wait
+from ..requests import (
+    COMMIT_NOTICE,
+    DONE_WITH_NOTICE,
+    ID_KNOWN,
+    Answer,
+    AnswerStatus,
+    Connection,
+    Key,
+    SubmitRequest,
+    Wait,
+)
 from ..state.changes import Changes
 from ..state.codec import OMITTED_RESULT
 from ..state.command_state import CommandState
@@ -22,12 +32,13 @@ from ..state.machine import Expired, OutboxMachine, SubmitResult
 from ..state.record import AT_REST, TERMINAL, CommandRecord
 from ..state.replacement import NotReplaced, Replaced
 from ..state.revival import may_be_revived, replaced_by
-from ..state.uncertainty import Doubt, incarnation_start, may_have_been_applied
+from ..state.uncertainty import UNRECORDED, Doubt, incarnation_start, may_have_been_applied
 from .admission import Admission
 
 _DONE = int(AnswerStatus.DONE)
 _UNTIL_ACCEPTED, _UNTIL_DONE = int(Wait.ACCEPTED), int(Wait.DONE)
-_IN_DOUBT, _DEAD, _LEADER = CommandState.IN_DOUBT, CommandState.DEAD, Role.LEADER
+_IN_DOUBT, _DEAD, _SUCCEEDED, _LEADER = CommandState.IN_DOUBT, CommandState.DEAD, CommandState.SUCCEEDED, Role.LEADER
+_MARKS = (ID_KNOWN, UNRECORDED)
 _DISPATCHED = CommandState.DISPATCHED
 """A new command can have this state already (see ``dispatch.early``). Its submitter is still told "committed"."""
 _UNSUCCESSFUL = TERMINAL - {CommandState.SUCCEEDED}
@@ -181,7 +192,8 @@ class ClientAnswers(LoopObserver):
                 connection, _answer_about(request_id, command, False, status, "OPERATION_ID_REUSED", detail)
             )
         elif wait < _UNTIL_DONE or command.state in TERMINAL:
-            self._frames.answers[connection].append(_done_answer(request_id, command, replayed))
+            reuses_ids = self._machine.retention.reuse_after_ns > 0
+            self._frames.answers[connection].append(_done_answer(request_id, command, replayed, reuses_ids))
         elif command.state is _IN_DOUBT:
             self._frames.queue(connection, _unknown_answer(request_id, command, replayed, _doubt(command)))
         elif self._loop.raft.role is not _LEADER:
@@ -207,12 +219,13 @@ class ClientAnswers(LoopObserver):
         # A node that is catching up may apply an old failure of a command that was redriven since. So only a leader
         # that has caught up may report an outcome which a redrive can change.
         current = raft.role is _LEADER and self._machine.last_applied >= raft.term_start_index
+        reuses_ids = self._machine.retention.reuse_after_ns > 0
         for command in settled:
             for connection, request_id, replayed in waiters_of(command.index, ()):
                 if not current and (command.state is _DEAD or may_be_revived(command)):
                     answers[connection].append(_unknown_answer(request_id, command, replayed, _LAGGING))
                 elif command.state in TERMINAL:
-                    answers[connection].append(_done_answer(request_id, command, replayed))
+                    answers[connection].append(_done_answer(request_id, command, replayed, reuses_ids))
                 else:
                     answers[connection].append(_unknown_answer(request_id, command, replayed, _doubt(command)))
 
@@ -261,18 +274,20 @@ def _unknown_answer(request_id: int, command: CommandRecord, replayed: bool, why
     return _answer_about(request_id, command, replayed, AnswerStatus.UNKNOWN, "OUTCOME_UNKNOWN", detail)
 
 
-def _done_answer(request_id: int, command: CommandRecord, replayed: bool) -> Answer:
+def _done_answer(request_id: int, command: CommandRecord, replayed: bool, reuses_ids: bool) -> Answer:
     failed = command.state in _UNSUCCESSFUL
+    # A reused id is new to the log. If the resource knew it, the leader has left a mark just before the success.
+    known = reuses_ids and command.state is _SUCCEEDED and len(command.rows) > 1 and command.rows[-2].note in _MARKS
     fields = (
         request_id,
         _DONE,
         command.index,
         command.term,
-        replayed,
+        replayed or known,
         _STATE_NAMES[command.state] if replayed or command.state is not _DISPATCHED else "committed",
         b"null" if command.result == OMITTED_RESULT else command.result,
         "COMMAND_FAILED" if failed else "",
-        command.error if failed else "",
+        command.error if failed else ID_KNOWN if known else "",
     )
     return new_tuple(Answer, fields)
 

@@ -116,7 +116,7 @@ def forgotten_until_ns(state: OutboxState) -> int:
 
 def prunable_below(state: OutboxState, remembered_from: int) -> int:
     """The log index below which no ledger needs a command any more, not even for a restore."""
-    # A ledger that still had an id would take its intended reuse for a repeat.
+    # A ledger that ignores ``Attempt._reuse``, as a plugin's does, would take the reuse of an id for a repeat.
     is_short = 0 < state.retention.age_limit_ns <= SPARED_NS or state.retention.reuse_after_ns
     return remembered_from if is_short or state.level < FORGOTTEN_IDS_LEVEL else state.spared.prunable
 

@@ -211,6 +211,9 @@ class PostgresResource(LedgerAdapter):
         if claimed is None:
             return UNKNOWN
         known = None if row["digest"] is None else Known(row["digest"], row["result"])
+        if known and attempt._reuse:
+            retire = (tables.RETIRE, attempt.operation_id, self.name, *attempt._reuse)
+            known = None if await self._fetch_row(*retire, server=attempt._server) else known
         if known:
             # A commit whose wait for a synchronous standby was cancelled is visible. Locking a row makes us wait too.
             await self._fetch_row(f"{tables.READ_FENCE} FOR SHARE", self.name, server=attempt._server)
@@ -413,6 +416,10 @@ class PostgresResource(LedgerAdapter):
                 batch.reached[row["lane"]], batch.forgotten[row["lane"]] = row[4:6], row[6:8]
             else:
                 batch.known[row["operation_id"]] = Known(row["digest"], row["result"])
+        for each in batch.attempts if batch.known else ():
+            reuse = each.operation_id in batch.known and each._reuse
+            if reuse and await connection.fetch(tables.RETIRE, each.operation_id, self.name, *reuse):
+                del batch.known[each.operation_id]
 
     async def _record(self, connection: Session, token: FencingToken, holder: str, batch: Decisions) -> int:
         """Record the applied commands in the ledger, and check that no table definition has changed.

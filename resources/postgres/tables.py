@@ -213,6 +213,11 @@ _WRITTEN = """written AS (INSERT INTO fencepost.operations
     ORDER BY applied.place RETURNING accepted) SELECT (SELECT max(accepted) FROM written)"""
 WRITE_OPERATIONS = f"WITH {_WRITTEN}"
 
+RETIRE = """UPDATE fencepost.operations SET operation_id = operation_id || '\t' || accepted
+    WHERE operation_id = $1 AND resource = $2 AND incarnation >= $3 AND (incarnation, log_index) < ($4, $5)
+    RETURNING accepted"""
+"""See ``common/sql/ledger.py``."""
+
 READ_OLDEST = """SELECT accepted, incarnation = $2 AND (lane = '' OR $5) AS ours, log_index FROM fencepost.operations
     WHERE resource = $1 AND accepted > $3 ORDER BY accepted LIMIT $4"""
 DELETE_OPERATIONS = """DELETE FROM fencepost.operations

@@ -42,7 +42,7 @@ from ..common.http.request import NoAnswer, NotSent
 from ..common.http.secrets import origin
 from ..common.ledger.query import Lookup
 from ..common.ledger.records import check_fence, stale_leader
-from ..common.outcomes import BEHIND, RESULT_BYTES_MAX, again, failed, succeeded, unknown, unknown_effect
+from ..common.outcomes import BEHIND, RESULT_BYTES_MAX, again, failed, replayed, succeeded, unknown, unknown_effect
 from . import protocol
 from .clocks import WorkerClocks
 from .protocol import Action, Command, Reply, Succeeded, Token, Verdict, WorkerCall
@@ -416,7 +416,7 @@ class ServiceResource(HandlerAdapter):
     def _outcome(self, verdict: Verdict, command: Command) -> AttemptOutcome:
         status = protocol.STATUSES.get(verdict.outcome, AttemptStatus.UNKNOWN)
         if status is AttemptStatus.SUCCEEDED:
-            return succeeded(self._result(verdict, command.operation_id))
+            return (replayed if verdict.replayed else succeeded)(self._result(verdict, command.operation_id))
         if status is AttemptStatus.FAILED:
             return failed(_reason(verdict), final=verdict.final)
         if verdict.outcome == "missing":

@@ -18,7 +18,7 @@ from ...base.field_kinds import FieldKinds
 from ...base.shapes import Shape
 from ...base.token import FencingToken
 from ...outbox.capabilities import Success
-from ...outbox.resource import Attempt, AttemptStatus, AttemptWithMetadata, Guarantee, QueryStatus
+from ...outbox.resource import Attempt, AttemptStatus, AttemptWithMetadata, Guarantee, QueryStatus, Reuse
 from ...outbox.sighting import Sighting
 
 CALL_HEADER = "Fencepost-Call"
@@ -118,6 +118,8 @@ class Command(Struct, kw_only=True, omit_defaults=True):
     """The only server on which a ledger may execute the command."""
     redoes: str = ""
     """Names the success whose lost effect this attempt replaces."""
+    reuse: tuple[Digits, Digits, int] | None = None
+    """The attempt's :class:`Reuse`, with the incarnations as text."""
 
     @classmethod
     def of(cls, attempt: Attempt, timeout_s: float | None = None) -> Command:
@@ -134,6 +136,8 @@ class Command(Struct, kw_only=True, omit_defaults=True):
             server=attempt._server,
             redoes=attempt._redoes,
         )
+        if reuse := attempt._reuse:
+            command.reuse = (str(reuse.since), str(reuse.incarnation), reuse.below)
         if attempt._start_by < math.inf:
             command.start_by = time.time() + attempt._start_by - time.monotonic()
         try:
@@ -155,7 +159,10 @@ class Command(Struct, kw_only=True, omit_defaults=True):
         start_by = (
             math.inf if self.start_by is None else self.start_by + clock_offset_s - time.time() + time.monotonic()
         )
-        return AttemptWithMetadata.of((*fields, self.attempt, 0), self.metadata, start_by, self.server, self.redoes)
+        reuse = Reuse(int(self.reuse[0]), int(self.reuse[1]), self.reuse[2]) if self.reuse else None
+        return AttemptWithMetadata.of(
+            (*fields, self.attempt, 0), self.metadata, start_by, self.server, self.redoes, reuse
+        )
 
 
 class WorkerCall(Struct, kw_only=True, omit_defaults=True):
@@ -219,6 +226,8 @@ class Verdict(Struct, kw_only=True, omit_defaults=True):
     """With ``failed``: the rejection is the target's answer for the operation id, earlier attempts included."""
     result_omitted: bool = False
     """With ``done``: there was a result, but it could not be kept."""
+    replayed: bool = False
+    """With ``done``: the result is from the record of an earlier call."""
     fence_token: Token | None = None
     """With ``stale_leader``: the higher token that the target has accepted, if the worker knows it."""
     cause: str = ""

@@ -30,6 +30,7 @@ from ..common.ledger.query import UNKNOWN, answer
 from ..common.ledger.records import StoredFence, check_fence, check_release
 from ..common.outcomes import Known
 from ..common.sql.ledger import (
+    RETIRE,
     BatchRefused,
     Lookups,
     OneByOne,
@@ -233,12 +234,12 @@ class SqliteResource(LedgerAdapter):
         return True
 
     def _query(self, attempt: Attempt) -> QueryResult:
-        with self._connection.transaction(write=False) as connection:
+        with self._connection.transaction(write=bool(attempt._reuse)) as connection:
             self._check_claimed()
             stored, newest = self._stored_fence(connection)
             self._claimed.check(stored, newest)
             claimed = self._claimed.held(stored)
-            known = self._known(connection, [attempt]).get(attempt.operation_id)
+            known = self._known(connection, [attempt]).get(attempt.operation_id) if claimed else None
         return UNKNOWN if claimed is None else answer(attempt, known, claimed)
 
     def _forget(self, token: FencingToken, holder: str, below: int, limit: int) -> bool:
@@ -390,6 +391,8 @@ class SqliteResource(LedgerAdapter):
 
     def _known(self, connection: sqlite3.Connection, attempts: Sequence[Attempt]) -> dict[str, Known]:
         """The records of those attempts that are already applied."""
+        if reused := [(each.operation_id, self.name, *each._reuse) for each in attempts if each._reuse]:
+            connection.executemany(RETIRE, reused)
         if len(attempts) == 1:
             rows = connection.execute(tables.READ_OPERATION, (attempts[0].operation_id, self.name))
         else:

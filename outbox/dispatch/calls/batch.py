@@ -12,7 +12,16 @@ from ....base.logs import get_logger
 from ....base.token import FencingToken
 from ....base.values import encodable
 from ....raft.core.entry import new_tuple
-from ...resource import Attempt, AttemptOutcome, AttemptStatus, AttemptWithMetadata, Fence, QueryResult, QueryStatus
+from ...resource import (
+    Attempt,
+    AttemptOutcome,
+    AttemptStatus,
+    AttemptWithMetadata,
+    Fence,
+    QueryResult,
+    QueryStatus,
+    Reuse,
+)
 from ...state.codec import OMITTED_RESULT, TIME_NS_MAX, OutcomeRow
 from ...state.record import CommandRecord
 from ...state.uncertainty import Doubt
@@ -75,7 +84,13 @@ class Batch:
 
 
 def attempt_of(
-    command: CommandRecord, number: int, age_ns: int = 0, now_ns: int = 0, server: str = "", redoes: str = ""
+    command: CommandRecord,
+    number: int,
+    age_ns: int = 0,
+    now_ns: int = 0,
+    server: str = "",
+    redoes: str = "",
+    reuse: Reuse | None = None,
 ) -> Attempt:
     """Given the time ``now_ns``, the attempt carries its command's deadline."""
     fields = (
@@ -90,8 +105,8 @@ def attempt_of(
         age_ns,
     )
     start_by = time.monotonic() + (command.deadline_ns - now_ns) / 1e9 if command.deadline_ns and now_ns else math.inf
-    if server or redoes or command.metadata or start_by < math.inf:
-        return AttemptWithMetadata.of(fields, command.metadata, start_by, server, redoes)
+    if server or redoes or reuse or command.metadata or start_by < math.inf:
+        return AttemptWithMetadata.of(fields, command.metadata, start_by, server, redoes, reuse)
     attempt: Attempt = new_tuple(Attempt, fields)
     return attempt
 

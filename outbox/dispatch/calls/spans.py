@@ -25,7 +25,9 @@ async def execute_with_spans(
         if attempt.metadata and (trace := trace_context(attempt.metadata)):
             span = spans[position] = _start(resource.name, token, attempt, trace)
             metadata = without_trace(attempt.metadata) | (trace_of(span) or trace)
-            sent[position] = AttemptWithMetadata.of(attempt, metadata, attempt._start_by)
+            sent[position] = AttemptWithMetadata.of(
+                attempt, metadata, attempt._start_by, attempt._server, attempt._redoes, attempt._reuse
+            )
     try:
         outcomes = checked(resource.name, await resource.execute(token, holder, sent), len(sent))
     except BaseException as error:

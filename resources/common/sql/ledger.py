@@ -23,6 +23,13 @@ from ..outcomes import BEHIND, unknown, waits
 
 _log = get_logger(__name__)
 
+RETIRE = """UPDATE fencepost_operations SET operation_id = operation_id || '\t' || accepted
+    WHERE operation_id = ? AND resource = ? AND incarnation >= ? AND (incarnation, log_index) < (?, ?)"""
+"""Frees an id from the record of its earlier use. The last parameters are an attempt's ``Reuse``.
+
+No id can have a tab. The record stays until it is pruned, because a ledger without its newest record looks restored.
+"""
+
 
 class RetryWithSavepoints(Exception):
     """Roll back and execute the batch again, with savepoints."""

@@ -10,6 +10,7 @@ from fencepost.outbox.requests import AnswerStatus
 from fencepost.outbox.state.codec import Retention
 from fencepost.outbox.state.retention import FORGOTTEN_AT_ONCE
 
+from ...raft.node.gated_resource import GatedResource
 from ...world import OPTIONS, SimNode, World
 
 pytestmark = pytest.mark.slow
@@ -175,7 +176,10 @@ def test_a_forgotten_command_is_not_reported_like_one_that_never_existed(method:
         assert unknown.message == "no command 'other' is known"
 
 
-def test_idle_cluster_frees_its_ids_at_the_stated_age() -> None:
+@pytest.mark.parametrize("has_ledger", [True, False])
+def test_idle_cluster_frees_its_ids_at_the_stated_age(monkeypatch, has_ledger) -> None:
+    """A resource without one of our ledgers still knows the id, and the client is told so."""
+    monkeypatch.setattr(GatedResource, "_has_ledger", has_ledger, raising=False)
     with World(seed=7, retention=Retention(2 * S, 0, 20 * S)) as world:
         leader = world.active_leader()
         world.done(leader, "daily")
@@ -183,4 +187,5 @@ def test_idle_cluster_frees_its_ids_at_the_stated_age() -> None:
         assert refusal(world, leader, "daily") == "OPERATION_ID_EXPIRED"
         world.until(lambda: not leader.machine.forgotten_ids.count, within_s=3)
         (again,) = world.done(leader, "daily")
-        assert not again.replayed
+        assert again.replayed is not has_ledger
+        assert world.specs[0].store.effects == [("ledger", "daily")] * (1 + has_ledger)

@@ -11,8 +11,11 @@ from fencepost.outbox.state.enqueued import default_id
 from fencepost.outbox.state.forgotten_ids import DAY_NS, could_return
 from fencepost.outbox.state.machine import Expired, OutboxMachine, SubmitResult
 from fencepost.outbox.state.operation_id import FUTURE_NS_MAX
+from fencepost.outbox.state.record import HistoryRow
 from fencepost.outbox.state.related_ids import derived_id
 from fencepost.outbox.state.retention import is_expired, prunable_below
+from fencepost.outbox.state.reuse import reuse_of
+from fencepost.outbox.state.uncertainty import UNRECORDED, IncarnationStart
 
 from .archive_helpers import finish, write
 
@@ -149,3 +152,22 @@ def test_ledgers_keep_what_the_count_limit_forgets_for_as_long_as_a_backup_may_b
         assert below >= (last_indexes[-15] - 20 if day > 14 else 0)
     write(machine, Retention(7 * DAY_NS, 10))
     assert prunable_below(machine, machine.remembers_from()) == machine.lowest_remembered
+
+
+@pytest.mark.parametrize(
+    ("retention", "days"),
+    [(Retention(HOUR_NS, 0, 1), 1), (Retention(3 * DAY_NS, 0, 1), 3), (Retention(HOUR_NS, 0, 9 * DAY_NS), 9),
+     (Retention(0, 10, 1), 7)],
+)  # fmt: skip
+def test_ledger_keeps_records_from_before_a_restore_for_as_long_as_clients_may_resubmit(retention, days):
+    machine, _ = having(0, retention)
+    submit(machine, ["nightly", unique := derived_id("a")])
+    command = machine.commands["nightly"]
+    recent, old = (IncarnationStart(2, 1, command.submitted_ns - days * DAY_NS - each) for each in (0, 1))
+    assert reuse_of(machine, command, recent) == (2, 2, command.index)
+    assert reuse_of(machine, command, old) == (0, 2, command.index)
+    assert reuse_of(machine, machine.commands[unique], old) is None
+    command.rows = [HistoryRow(command.index, 0, "committed", 0, None, UNRECORDED)]
+    assert reuse_of(machine, command, old) == (2, 2, command.index)
+    write(machine, retention._replace(reuse_after_ns=0))
+    assert reuse_of(machine, command, old) is None
