@@ -37,6 +37,7 @@ _CODES = (
         r"|invalid input|the credentials are refused|cannot be reached|no worker answers|no answer|no acknowledgement"
         r"|timed out|deadline|LANE_SUPERSEDED|fencepost cluster upgrade"
     ),
+    re.compile(r"may (?:have been|be partly) applied"),
 )
 
 

@@ -30,6 +30,7 @@ def outage(message, cause):
         (f"its payload was not decoded: ValidationError: {SECRET}", "ValidationError"),
         (f"NOT_FOUND: {SECRET}", "NOT_FOUND"),
         (f"UNIQUE constraint failed: {SECRET}", "UNIQUE constraint failed"),
+        ("an attempt may have been applied, and the resource would not recognise a repeat", "may have been applied"),
         ("SMITH: no funds", "withheld"),
         ("Smith: no funds", "withheld"),
     ],
