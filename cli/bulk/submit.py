@@ -8,6 +8,8 @@ from contextlib import ExitStack, aclosing, contextmanager, suppress
 from functools import partial
 from typing import IO, Any
 
+from ...api.commands import GetCommand
+from ...base.errors import FencepostError
 from ...client.api import restart_timeouts, use_strict_lanes, watch_unsure_replays
 from ...outbox.requests import Answer, Wait
 from ...outbox.state.codec import Command
@@ -32,6 +34,8 @@ from .source import is_regular_file
 from .summary import Fate, LineOutcome, Status, Summary, repeat_text
 from .sums import Sums
 from .target import ExtraFields, Target, with_checked_header
+
+LOOKUP_TIMEOUT_S = 1.0
 
 
 def submit_bulk(session: Session, resource: str, effect: str, source: str, wait: Wait, options: dict[str, Any]) -> int:
@@ -108,9 +112,20 @@ class _Bulk:
                     if await self._is_clear(target):
                         async with progress_display(session.render, self.summary, self.summary.total):
                             await run.run(rows)
+                        await self._explain_wait()
             finally:
                 self.summary.reroutes, self.summary.longest_reroute_s = client.reroutes.count, client.reroutes.longest_s
                 self._report.show_summary()
+
+    async def _explain_wait(self) -> None:
+        """Say what the first line without an outcome waits for. Running the file again would only wait for it again."""
+        unknown = [each for each in self.summary.problems if each["fate"] == Fate.UNKNOWN.value]
+        if first := min(unknown, key=lambda each: int(each["line"]), default=None):
+            with suppress(FencepostError):
+                found = await self._client.ask(GetCommand(first["id"]), timeout_s=LOOKUP_TIMEOUT_S)
+                if found.explanation:
+                    first["message"] += f"; {found.explanation}"
+                    self._report.warn(first["line"], first["id"], found.explanation)
 
     async def rehearse(self) -> None:
         summary = self.summary

@@ -275,6 +275,13 @@ def test_replacing_a_dead_letter_frees_its_lane(tmp_path):
         assert (paid(cluster), cluster.get("a")["state"]) == ([("b", 2), ("a~r1", 1)], "failed")
 
 
+def test_run_that_waits_behind_a_dead_letter_names_it(tmp_path):
+    with Cluster(tmp_path, definitions=PAYOUTS + 'on_dead = "block"\n') as cluster:
+        cluster.client.submit(Command("stuck", "ledger", "credit", "x", {}, 0, 1))
+        code, body = bulk(cluster, file_of(cluster, "b,x,1"), "--lane-field", "payee", "--timeout", "2s")
+        assert (code, "stuck" in body["problems"][0]["message"]) == (5, True)
+
+
 async def send(cluster, original_id):
     command = Command(f"{original_id}~r1", "ledger", "credit", "", b'{"cents":1,"payee":"x"}')
     async with Client(cluster.endpoints.split(",")) as client:

@@ -203,7 +203,8 @@ async def _with_state(client: Client, command: Command, error: OutcomeUnknown) -
         found = await client.ask(GetCommand(identity), timeout_s=LOOKUP_TIMEOUT_S)
     except FencepostError:
         return error
-    why = f"it waits: {found.waiting_reason}" if found.waiting_reason else f"it is {found.state}"
+    state = f"it is {found.state}: {found.explanation}".removesuffix(": ")
+    why = f"it waits: {found.waiting_reason}" if found.waiting_reason else state
     return Unfinished(
         f"operation {identity} was committed at index {found.index} and was not answered in time; {why}",
         tried=error.tried, next_step=error.next_step,
