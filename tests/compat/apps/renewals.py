@@ -32,7 +32,7 @@ from fencepost import (
     enqueue_cancel,
 )
 
-CLIENT = "127.0.0.1:26196"
+CLIENT = "127.0.0.1:26190"
 FEW_RESULTS = ProposalRetention(ids=3, seconds=10**9)
 DROPPED = {f"early-{number}": ["plan", f"user-{number}"] for number in range(8)}
 """These ids lose their results. There are enough of them for a volume in each of the machine's indexes."""
@@ -79,7 +79,7 @@ async def started(release: str = ""):
     outbox = Outbox()
     outbox.handlers("mail", guarantee="keyed", horizon=0, retry=Retry(max_attempts=1))
     outbox.effect(resource="mail")(send)
-    place = {"cluster_id": "renewals", "node_id": "n1", "data_dir": "data", "peer": "127.0.0.1:26096", "client": CLIENT}
+    place = {"cluster_id": "renewals", "node_id": "n1", "data_dir": "data", "peer": "127.0.0.1:26090", "client": CLIENT}
     settings = NodeSettings(**place, retention_s=0, retention_count=0, snapshot_entries=0, retained_entries=1)
     plans = Plans(price=7 if release == "dearer" else 5, cents=1000 if release == "preloaded" else 0)
     async with (
