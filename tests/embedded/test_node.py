@@ -131,6 +131,9 @@ async def test_old_uuid7_is_not_applied_again(tmp_path: Path, level: int, error:
         with pytest.raises(error):
             await node.propose(Add("a", 1), id=old)
         assert cluster.machines["n1"].values == {"a": 2}
+        await node.propose(Add("a", 1), id="last")
+        async with aclosing(node.entries()) as entries:
+            assert [(await anext(entries)).operation_id for _ in range(3)] == [old, "other", "last"]
 
 
 async def test_invalid_command_is_not_sent(tmp_path: Path) -> None:
