@@ -4,6 +4,7 @@ A ledger keeps a record for an unknown time after the cluster has freed its id, 
 """
 
 from ..resource import Reuse
+from .delivery_ids import delivered
 from .forgotten_ids import DAY_NS, could_return
 from .record import CommandRecord
 from .retention import SPARED_NS
@@ -16,11 +17,15 @@ def reuse_of(state: OutboxState, command: CommandRecord, start: IncarnationStart
 
     All attempts of a command have a position from its index on, so a lower one in this incarnation is another
     command's. A record of an earlier incarnation may be this command's, if it was submitted again after the restore.
-    That is ruled out only for a submission so late that the lost cluster would have taken it as new too.
+    That is ruled out only for a submission so late that the lost cluster would have taken it as new too. The time
+    counts from the first activation, because a held cluster takes no rows and fires no timers. A delivery may wait for
+    longer still, but it never uses an id for a second record.
     """
-    retention = state.retention
-    if not retention.reuse_after_ns or not could_return(command.operation_id, command.submitted_ns):
+    retention, name = state.retention, command.operation_id
+    if not retention.reuse_after_ns or not could_return(name, command.submitted_ns) or delivered(name):
         return None
-    resubmitted_until_ns = start.time_ns + max(retention.window_ns or SPARED_NS, retention.reuse_after_ns, DAY_NS)
+    own = (each.time_ns for each in state.activations if each.activation.token.incarnation == start.incarnation)
+    released_ns = next(own, command.submitted_ns)
+    resubmitted_until_ns = released_ns + max(retention.window_ns or SPARED_NS, retention.reuse_after_ns, DAY_NS)
     may_repeat = command.submitted_ns <= resubmitted_until_ns or any(row.note == UNRECORDED for row in command.rows)
     return Reuse(start.incarnation if may_repeat else 0, start.incarnation, command.index)

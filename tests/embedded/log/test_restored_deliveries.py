@@ -1,14 +1,18 @@
 """After a restore, a delivery waits for an operator, and then repeats nothing that its target would take twice."""
 
-from contextlib import asynccontextmanager
+import sqlite3
+import time
+from contextlib import asynccontextmanager, closing
 
 import pytest
 
+from fencepost import Outbox, Record
 from fencepost.outbox.dispatch.tenure import Tenure
+from fencepost.outbox.state import reuse
 from fencepost.raft.node.loop import RaftLoop
 
 from ...waiting import eventually_async as until
-from .support import restore
+from .support import logs, restore
 from .targets import Moved, Target, delivering_to, fill, findings_in, status_of
 
 pytestmark = pytest.mark.slow
@@ -100,3 +104,30 @@ async def test_a_delivery_that_the_backup_lacks_waits_too(tmp_path):
         await fill(cluster.machines["n1"], 1)
         await cluster.nodes["n1"].release_cluster()
         assert ("delivery", "target", "restored") in await findings_in(cluster)
+
+
+async def test_a_late_confirmation_repeats_nothing_although_ids_may_be_reused(tmp_path, monkeypatch):
+    async def deliver(cluster, log):
+        await until(lambda: has_passed(log))
+        await until(lambda: not cluster.nodes["n1"]._started.server.machine.pending["target"])
+
+    monkeypatch.setattr(reuse, "DAY_NS", 0)  # The time for resubmissions then ends at once.
+    schema, effects = "CREATE TABLE IF NOT EXISTS seen (n)", {"note": "INSERT INTO seen VALUES (:offset)"}
+    (outbox := Outbox()).sqlite("target", tmp_path / "views.db", schema=schema, effects=effects)
+    outbox.deliver(outbox.declare("note", resource="target", payload=Record), name="target")
+    async with logs(1, outbox=outbox, retention_s=1, reuse_ids_after_s=0) as cluster, cluster.client() as client:
+        await client.pause("target")
+        await (log := client.log()).append(b"{}")
+        await cluster.nodes["n1"].backup(tmp_path / "backup")
+        await client.resume("target")
+        await deliver(cluster, log)
+        await restore(cluster, tmp_path / "backup")
+        await client.resume("target")
+        await client.release_cluster()
+        machine = cluster.nodes["n1"]._started.server.machine
+        await until(lambda: machine.activations[-1].activation.token.incarnation == 2)
+        await until(lambda: time.time_ns() > machine.activations[-1].time_ns + 10**9)
+        await log.confirm_delivery("target")
+        await deliver(cluster, log)
+    with closing(sqlite3.connect(tmp_path / "views.db")) as db:
+        assert db.execute("SELECT n FROM seen").fetchall() == [(1,)]

@@ -6,7 +6,8 @@ import pytest
 
 from fencepost.base.levels import FORGOTTEN_IDS_LEVEL
 from fencepost.base.operation_ids import new_operation_id
-from fencepost.outbox.state.codec import SUSPENDED, Command, Retention, Tick, decode, encode
+from fencepost.base.token import FencingToken
+from fencepost.outbox.state.codec import SUSPENDED, Activation, Command, Retention, Tick, decode, encode
 from fencepost.outbox.state.enqueued import default_id
 from fencepost.outbox.state.forgotten_ids import DAY_NS, could_return
 from fencepost.outbox.state.machine import Expired, OutboxMachine, SubmitResult
@@ -15,6 +16,7 @@ from fencepost.outbox.state.record import HistoryRow
 from fencepost.outbox.state.related_ids import derived_id
 from fencepost.outbox.state.retention import is_expired, prunable_below
 from fencepost.outbox.state.reuse import reuse_of
+from fencepost.outbox.state.state import ActivationRecord
 from fencepost.outbox.state.uncertainty import UNRECORDED, IncarnationStart
 
 from .archive_helpers import finish, write
@@ -163,8 +165,12 @@ def test_ledger_keeps_records_from_before_a_restore_for_as_long_as_clients_may_r
     machine, _ = having(0, retention)
     submit(machine, ["nightly", unique := derived_id("a")])
     command = machine.commands["nightly"]
-    recent, old = (IncarnationStart(2, 1, command.submitted_ns - days * DAY_NS - each) for each in (0, 1))
-    assert reuse_of(machine, command, recent) == (2, 2, command.index)
+    old = IncarnationStart(2, 1, command.submitted_ns - 100 * DAY_NS)
+    assert reuse_of(machine, command, old) == (2, 2, command.index)  # The cluster has been held for all that time.
+    release = Activation("ledger", FencingToken(2, 1), "n1", "fenced")
+    machine.activations.append(ActivationRecord(1, command.submitted_ns - days * DAY_NS, release, 0, 0))
+    assert reuse_of(machine, command, old) == (2, 2, command.index)
+    machine.activations[-1] = ActivationRecord(1, command.submitted_ns - days * DAY_NS - 1, release, 0, 0)
     assert reuse_of(machine, command, old) == (0, 2, command.index)
     assert reuse_of(machine, machine.commands[unique], old) is None
     command.rows = [HistoryRow(command.index, 0, "committed", 0, None, UNRECORDED)]
