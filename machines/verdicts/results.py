@@ -23,6 +23,8 @@ from .repair import Repair
 TOLD_RESULTS = 200
 KEPT_RESULTS = 10_000
 """Of two nodes, the one that is further still has the results that the other tells, unless it is this far ahead."""
+COMPARED_BYTES = 2048
+"""How much of a report's unequal results is examined. One in another order takes milliseconds of the node's loop."""
 
 _decode = msgspec.msgpack.Decoder(NodeFacts).decode
 
@@ -56,7 +58,11 @@ class ResultWatch(Part):
     def _first_difference(self, theirs: list[Row]) -> int:
         start = bisect_left(self._rows, theirs[0][:1]) if theirs else len(self._rows)
         own = {index: result for index, _, result in islice(self._rows, start, start + len(theirs))}
-        for index, _, result in theirs:
-            if own.get(index, result) != result and change_between(result, own[index], self._staging.applier.results):
-                return index
-        return 0
+        first, size = 0, 0
+        for index, _, result in reversed(theirs):
+            if own.get(index, result) != result:
+                if (size := size + len(result)) > COMPARED_BYTES:
+                    break
+                if change_between(result, own[index], self._staging.applier.results):
+                    first = index
+        return first

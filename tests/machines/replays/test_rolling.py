@@ -1,8 +1,11 @@
 """Nodes that give other results for one proposal do not look healthy, and the remedy makes them alike."""
 
+import random
+
 import pytest
 
 from fencepost import ApplyContext
+from fencepost.machines.verdicts import results
 
 from ..disk.support import pass_time, simulated
 from .support import Dearer, Shop, Shops
@@ -18,6 +21,13 @@ class Receipts(Shop):
 class LongerReceipts(Receipts):
     def apply(self, context: ApplyContext, order: str) -> dict[str, int]:
         return super().apply(context, order) | {"tax": 0}
+
+
+class Guests(Shop):
+    """Each node has its own order, as with a list that is made from a set."""
+
+    def apply(self, context: ApplyContext, order: str) -> list[int]:
+        return random.sample(range(100), 100) * super().apply(context, order)
 
 
 async def findings(fleet):
@@ -76,3 +86,17 @@ async def test_a_field_that_a_release_adds_to_its_results_is_no_finding():
     async with Shops(Receipts, Receipts, Receipts) as fleet:
         await roll(fleet, LongerReceipts)
         assert not await findings(fleet)
+
+
+@simulated
+async def test_results_in_another_order_take_a_bounded_time_and_hide_no_later_difference(monkeypatch):
+    compare, sizes = results.change_between, []
+    async with Shops(Guests, Guests) as fleet:
+        await fleet.order(*["tea"] * 100)
+        assert not await findings(fleet)
+        monkeypatch.setattr(results, "change_between", lambda *given: sizes.append(len(given[0])) or compare(*given))
+        await pass_time(5)  # Each node repeats its report once in this time.
+        assert 0 < sum(sizes) < 10_000
+        fleet.machines["n2"].fee = 3
+        await fleet.order("tea")
+        assert {each.cause for each in await findings(fleet)} == {"overruled"}
