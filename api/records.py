@@ -71,7 +71,7 @@ class AppendRecords(Timed[AppendResults]):
 
 
 class StoredRecord(Struct, array_like=True, frozen=True, gc=False):
-    """The record's key is its offset, a dash, and `time_ns` XOR `salt` in hexadecimal digits."""
+    """The record's key is its offset, a dash, and `time_ns` XOR `salt` in 16 hexadecimal digits."""
 
     offset: int
     time_ns: int
@@ -82,7 +82,7 @@ class StoredRecord(Struct, array_like=True, frozen=True, gc=False):
 
     @property
     def key(self) -> str:
-        return f"{self.offset}-{self.time_ns ^ self.salt:x}"
+        return f"{self.offset}-{self.time_ns ^ self.salt:016x}"
 
 
 class RecordPage(Struct):

@@ -3,7 +3,8 @@
 import re
 from typing import NamedTuple
 
-_FORM = re.compile(r"delivery:([\w.-]+):([0-9]+)-[0-9a-f]+(?::([0-9a-f]+))?", re.ASCII).fullmatch
+_FORM = re.compile(r"delivery:([\w.-]+):([0-9]+)-[0-9a-f]{16}(?::([0-9a-f]+))?", re.ASCII).fullmatch
+"""A looser form would take a client's id, such as ``delivery:acme:2027-01``, for that of a delivery."""
 
 
 class Delivered(NamedTuple):

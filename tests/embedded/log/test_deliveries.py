@@ -6,6 +6,7 @@ from datetime import timedelta
 import pytest
 
 from fencepost import (
+    Command,
     ConfigurationError,
     NotFound,
     Outbox,
@@ -17,7 +18,9 @@ from fencepost import (
 )
 from fencepost.api.cluster import UpgradeCluster
 from fencepost.api.handlers import levels
+from fencepost.api.records import StoredRecord
 from fencepost.embedded.log import delivering
+from fencepost.outbox.state.delivery_ids import delivered
 from fencepost.outbox.status import Severity
 
 from ...machines.disk.support import pass_time, simulated
@@ -149,6 +152,24 @@ async def test_a_refused_record_holds_up_its_stream_so_that_a_redrive_keeps_the_
         await client.redrive(f"delivery:target:{(await log.read())[0].key}")
         await pass_time(2)
         assert ([each.offset for each in target.taken.values()], await findings_in(cluster)) == ([2, 4, 1, 3], {})
+
+
+@pytest.mark.parametrize("name", ["delivery:acme:2027-01", "delivery:order:7-20270109", f"delivery:to:7-{'f' * 32}"])
+@simulated
+async def test_a_client_whose_id_only_resembles_that_of_a_delivery_is_told_of_a_refusal(name):
+    outbox = Outbox()
+    outbox.handlers("parcels", guarantee="keyed")
+
+    @outbox.effect(resource="parcels")
+    async def send(context, payload):
+        raise Permanent("no such street")
+
+    async with logs(1, outbox=outbox) as cluster, cluster.client() as client:
+        assert (await client.submit(Command(name, "parcels", "send"))).state == "failed"
+
+
+def test_a_key_that_begins_with_zeros_is_recognised_in_an_id():
+    assert delivered(f"delivery:target:{StoredRecord(7, 1 << 60, b'', salt=1 << 60 | 5).key}:a") == ("target", 7, 10)
 
 
 @simulated
