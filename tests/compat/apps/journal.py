@@ -87,6 +87,8 @@ async def fill(node: Node, log: Log, kept: str) -> None:
 
 async def go_on(node: Node, log: Log) -> None:
     await say(log)
+    for name in (await log.info()).restored_cursors:
+        await log.confirm_cursor(name)
     start = await first(log)
     refusals = {
         "OPERATION_ID_REUSED": log.append(Event("another"), id="closed"),

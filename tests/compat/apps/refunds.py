@@ -65,7 +65,7 @@ def settle(context: EffectContext, ending: Ending[dict, int], db) -> None:
 
 def application() -> Outbox:
     outbox = Outbox()
-    outbox.source("app", url_env="PLANS_URL")
+    outbox.source("app", url_env="PLANS_URL", keep_rows=0)
     outbox.database("db", connect=connect)
     settled = outbox.effect(resource="db")(settle)
     for name in ("bank", "cards"):

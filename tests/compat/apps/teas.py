@@ -143,7 +143,7 @@ def started(version: int, *, is_corrected: bool = False, **options) -> Node:
     """Nothing is forgotten by age, and the node takes no snapshot by itself."""
     outbox, apply = application(is_corrected)
     steps = {"schema": Path("teas.sql").read_text(encoding="utf-8"), "migrations": MIGRATIONS[: version - 1]}
-    machine = SqliteMachine("teas.db", apply=apply, on_connect=prepare, **steps)
+    machine = SqliteMachine("teas.db", apply=apply, on_connect=prepare, apply_on="all", **steps)
     place = {"cluster_id": "teas", "node_id": "n1", "data_dir": "data", "peer": "127.0.0.1:26091", "client": CLIENT}
     limits = {"retention_s": 0, "retention_count": 0, "snapshot_entries": 0, "retained_entries": 1}
     settings = NodeSettings(**place, **limits, bootstrap=False)
