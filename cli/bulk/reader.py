@@ -1,7 +1,7 @@
 """Reads the input of a bulk run as commands, and keeps the accounts that do not depend on what happens to them."""
 
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from functools import partial
 from typing import IO, Any
 
@@ -55,6 +55,8 @@ class Reader:
                     rows.append(row := self._parse(line, record))
                     if isinstance(row, Row):
                         self._check_spaces(row)
+                        if not row.command.payload.isascii():
+                            self._check_encoding(row)
             self.count += len(rows)
             self.last_line = batch[-1][0] if batch else self.last_line
             yield rows
@@ -70,6 +72,17 @@ class Reader:
             if what not in self._has_told_of and (text := outer_space_warning(what, name)):
                 self._has_told_of.add(what)
                 self._warn(f"line {row.line}: {text}; it is sent as it is, like any later {what} of this kind")
+
+    def _check_encoding(self, row: Row) -> None:
+        """Text in another encoding is hardly ever valid UTF-8, so ``--encoding`` is then most likely a mistake."""
+        encoding = self.source.layout.encoding
+        if encoding.startswith("utf") or "encoding" in self._has_told_of:
+            return
+        with suppress(UnicodeError):
+            row.command.payload.decode().encode(encoding).decode()
+            self._has_told_of.add("encoding")
+            advice = f"--encoding {encoding} garbles its letters; leave that option out"
+            self._warn(f"line {row.line}: the line looks like UTF-8, and {advice}")
 
 
 def _fields(options: dict[str, Any]) -> Fields:

@@ -172,6 +172,15 @@ def test_a_run_without_outcomes_keeps_the_earlier_results(payouts, tmp_path, sli
     assert (results.read_text(), "succeeded" in earlier) == (earlier, True)
 
 
+@pytest.mark.parametrize("text", ["id,payee,cents\ne,Café,1\nf,Zoë,2\n", '{"id": "e", "payee": "Café", "cents": 1}\n'])
+@pytest.mark.parametrize(("encoding", "warnings"), [("utf-8", 1), ("utf-8-sig", 0), ("cp1252", 0)])
+def test_utf_8_that_is_read_in_another_encoding_gets_one_warning(payouts, tmp_path, text, encoding, warnings):
+    (tmp_path / "in").write_text(text, encoding)
+    options = ("--endpoints", payouts.endpoints, "--dry-run", "--encoding", "cp1252")
+    result = run("submit", "ledger", "credit", "--bulk", f"@{tmp_path / 'in'}", *options)
+    assert (result.exit_code, result.stderr.count("looks like UTF-8")) == (0, warnings)
+
+
 def test_json_input_gives_json_lines(payouts, tmp_path):
     rows, results = [{"id": "j1", "payee": "a", "cents": 1}, "{broken"], tmp_path / "results.jsonl"
     bulk(payouts, write(tmp_path / "in.jsonl", rows), "--results", str(results))
