@@ -58,7 +58,7 @@ async def test_caller_without_credentials_cannot_read_submit_or_cause_an_electio
         result = await asyncio.to_thread(run, *arguments)
         assert (line, result.exit_code, "requires TLS" in result.stderr) == (line, 9, True)
 
-    hello = hello_to_peer(LocalNode(cluster.cluster_id, 1, "n9", "instance", ""), leader)
+    hello = hello_to_peer(LocalNode(cluster.cluster_id, 1, "n9", "instance", "", has_machine=False), leader)
     higher_term = encode_hello(hello) + encode_message(AppendEntries(1000, 0, 0, 0, 0, []))
     anonymous, untrusted, admin, peer = (
         Files(ca, each.cert, each.key).context(server=False)
