@@ -123,7 +123,7 @@ if os.path.isfile(os.path.join(os.path.dirname(__file__), "raft")):
         "run `git config core.symlinks true` and `git checkout -- src`, or clone it again with links enabled"
     )
 
-__version__ = "0.8.0"
+__version__ = "0.9.0"
 
 __all__ = [
     "Answer",
