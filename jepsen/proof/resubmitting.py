@@ -1,5 +1,7 @@
 """The end of a run with a late retry: the cluster forgets its commands, and a client submits some of them again."""
 
+from typing import Any
+
 from ...base.levels import FORGOTTEN_IDS_LEVEL
 from ...base.units import SECOND
 from ...outbox.requests import Answer, Wait
@@ -50,10 +52,9 @@ def _restart(stage: Stage) -> None:
 
 
 def _resubmit(stage: Stage, command: Command) -> None:
-    name, resource, effect, lane, payload = command[:5]
-    job = stage.other_client().submit(
-        name, resource=resource, effect=effect, lane=lane, payload=payload, wait=Wait.COMMITTED
-    )
+    fields: dict[str, Any] = command._asdict()  # The checkers expect a repeat to have the first one's times too.
+    job = stage.other_client().submit(**fields, wait=Wait.COMMITTED)
+    name = command.operation_id
     stage.world.run_until(lambda: job.fate is not Fate.OPEN, within_ns=60 * SECOND, what="a forgotten id's answer")
     answer, first = job.final, stage.properties.ledger.first_index[name]
     # A node that has not replayed the forgetting yet rightly gives the first outcome.
