@@ -299,7 +299,9 @@ class LogClient[T]:
             raise CommandInvalid("previous_ns was given without a start")
         request = ReadRecords(_start(start), "" if cursor is None else _name("cursor", cursor))
         request.stream = "" if stream is None else _name("stream", stream)
-        self._sender.followed[request.cursor] = request.stream
+        # A look at one stream must not make the saves of the whole log's consumer claim its cursor for that stream.
+        if self._sender.followed.get(request.cursor) != "":
+            self._sender.followed[request.cursor] = request.stream
         return Tail(self._sender, request, self._limit_s(timeout_s), _number("previous_ns", previous_ns), self._read_in)
 
     def _saving_tail(

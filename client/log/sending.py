@@ -53,7 +53,7 @@ class Sender:
         self.read_in: dict[str, int] = {}
         """By cursor, the incarnation of the records that were followed last. A bare offset is taken to be from it."""
         self.followed: dict[str, str] = {}
-        """By cursor, the stream that was followed last, or "" for the whole log."""
+        """By cursor, the stream that was followed last, or "" once the whole log was."""
         self.savers: dict[object, Callable[[FencepostError | None], Awaitable[None]]] = {}
         """How to close each follower that saves its cursor."""
 

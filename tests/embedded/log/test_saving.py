@@ -185,6 +185,16 @@ async def test_the_cursor_of_one_stream_lets_no_other_consumer_skip_its_records(
 
 
 @simulated
+async def test_a_look_at_one_stream_leaves_the_cursor_to_the_consumer_of_the_whole_log():
+    async with used_from("client", 1) as (_, log):
+        await log.append(b"a", b"b", stream=["s", "t"])
+        first = await anext(log.follow(cursor="c"))
+        assert await anext(log.follow(stream="s", cursor="c")) == first
+        await log.save_cursor("c", first)
+        assert (await anext(log.follow(cursor="c"))).data == b"b"
+
+
+@simulated
 async def test_the_cursor_of_one_stream_is_saved_with_its_name():
     async with used_from("client", 1) as (_, log):
         await log.append(b"a", b"b", b"c", stream=["s", "t", "s"])
