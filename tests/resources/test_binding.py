@@ -199,7 +199,7 @@ async def test_a_typed_payload_is_decoded_off_the_loop_and_its_handler_is_not_ca
     for name, payload in ("typed", Payout), ("untyped", dict):
         outbox.effect(name, resource="shop", payload=payload)(lambda *_: pytest.fail("called"))
     resource = outbox._definition("shop", "c").resource
-    attempts = attempts_of([{"cents": 1}, {"cents": "1"}, {"cents": 2}])
+    attempts = attempts_of([{"cents": 1}, {"cents": "one"}, {"cents": 2}])
     (fits, text, raises), unchecked = await resource._try_binding("typed", attempts)
     assert (fits, unchecked) == ("", "")
     assert "$.cents" in text

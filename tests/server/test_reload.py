@@ -129,7 +129,7 @@ async def test_a_changed_resource_finishes_its_running_calls_while_other_resourc
 async def test_a_node_that_alone_keeps_an_earlier_default_is_reported(alone, step):
     def causes(*statuses):
         nodes = [replace(each, node_id=f"n{number}") for number, each in enumerate(statuses, 1)]
-        return [each.cause for each in findings_of_all(nodes)]
+        return [each.cause for each in findings_of_all(nodes) if each.subject == "node"]
 
     await alone.start(python("pay"))
     plain = await alone.status()

@@ -61,7 +61,12 @@ async def upgrade_steps(
     """
     tables = _tables(configuration, outbox)
     found = Findings(
-        warnings=[*_access(configuration, refused), *_defaults(tables), *_data(configuration, identity, tables)]
+        warnings=[
+            *_access(configuration, refused),
+            *_defaults(tables),
+            *_secrets(configuration),
+            *_data(configuration, identity, tables),
+        ]
     )
     for name, target in _targets(configuration, outbox).items():
         try:
@@ -108,11 +113,14 @@ def _defaults(tables: Tables) -> Iterator[str]:
     for kind, key, text in _DEFAULTS:
         if names := [name for name, keys in tables.items() if name.startswith(kind) and keys.get(key) is None]:
             yield f"{', '.join(names)}: {text}"
-    for name, keys in tables.items():
-        if (keys.get("kind") == "service" or keys.get("proxied")) and not keys.keys() & {"secret_env", "secret_file"}:
+
+
+def _secrets(configuration: NodeConfiguration) -> Iterator[str]:
+    for name, settings in configuration.resources.items():
+        if getattr(settings, "proxied", True) and not getattr(settings, "secret_env", "none is needed"):
             yield (
-                f"{name}: without a secret, a worker or proxy now serves only its own Unix user on its own machine; "
-                "unless the nodes run there as that user, give both sides a secret"
+                f"resources.{name}: without a secret, a worker or proxy now serves only its own Unix user on its own "
+                "machine; unless the nodes run there as that user, give both sides a secret"
             )
 
 
