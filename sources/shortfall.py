@@ -41,8 +41,15 @@ async def table_warnings(sources: Iterable[SourceSettings], problems: list[str] 
     Raises :class:`TablesTooOld`, unless ``problems`` is given to collect those errors.
     """
     usable = [each for each in sources if not any(each.warnings(os.environ))]
-    found = await asyncio.gather(*(_look(each, problems) for each in usable))
-    return [f"sources.{source.name}: {text}" for source, text in zip(usable, found, strict=True) if text]
+    warnings = []
+    for source, found in zip(usable, await asyncio.gather(*map(_look, usable)), strict=True):
+        if isinstance(found, TablesTooOld):
+            if problems is None:
+                raise found
+            problems.append(f"{found.message}; {found.next_step}")
+        elif found:
+            warnings.append(f"sources.{source.name}: {found}")
+    return warnings
 
 
 async def check_tables(sources: Iterable[SourceSettings]) -> None:
@@ -53,7 +60,7 @@ async def check_tables(sources: Iterable[SourceSettings]) -> None:
     await table_warnings(sources)
 
 
-async def _look(source: SourceSettings, problems: list[str] | None) -> str:
+async def _look(source: SourceSettings) -> str | TablesTooOld:
     table = source.connector(os.environ)()
     try:
         with as_source(source.name):
@@ -61,10 +68,7 @@ async def _look(source: SourceSettings, problems: list[str] | None) -> str:
                 state = await table.look()
         return "; ".join(shortfall(source.name, state) or ()) if source.keep_ns else ""
     except TablesTooOld as error:
-        if problems is None:
-            raise
-        problems.append(f"{error.message}; {error.next_step}")
-        return ""
+        return error
     except TimeoutError:
         return f"its tables were not checked, because the database has not answered within {CHECK_S} seconds"
     except FencepostError as error:
