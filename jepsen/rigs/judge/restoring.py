@@ -1,5 +1,6 @@
 """The operator's way from a backup or a surviving node to a cluster that works, as docs/backup.md describes it."""
 
+import math
 import re
 import shutil
 import time
@@ -47,7 +48,9 @@ def stop_for_good(site: Site, *hosts: str, kill: bool = False) -> None:
     since = time.time() - UNCOPIED_S
     site.processes.stop(*hosts, kill=kill)
     if site.keeps_rows:
-        site.judge.exempt(Exemption.ENDING_NOT_COPIED, (work for work, at in site.providers.applied[:] if at > since))
+        cancelled = [(Work("charge", each.ticket), each.cancelled_at) for each in [*site.customers.orders.values()]]
+        ended = [*site.providers.applied, *site.providers.declined, *cancelled]
+        site.judge.exempt(Exemption.ENDING_NOT_COPIED, (work for work, at in ended if since < at < math.inf))
 
 
 def excuse_restore(site: Site, backup: Backup) -> set[Work]:
