@@ -202,7 +202,8 @@ def test_sqlite_store_is_restarted_and_joined() -> None:
 
 
 def test_log_is_restarted_read_and_joined() -> None:
-    assert "a read in each third" in run("benchmarks.store_size", "--megabytes", "1", "--restarts", "1", "--log")
+    text = run("benchmarks.store_size", "--megabytes", "1", "--restarts", "1", "--log")
+    assert "a read of a record, a stream" in text
 
 
 def test_log_is_compared_with_etcd_and_jetstream() -> None:
@@ -212,7 +213,7 @@ def test_log_is_compared_with_etcd_and_jetstream() -> None:
 
 def test_effects_of_machines_are_compared_with_submissions() -> None:
     options = "--rounds", "1", "--seconds", "0.2", "--callers", "8"
-    assert run("benchmarks.machine_effects", *options).count("x submit") == 4
+    assert run("benchmarks.machine_effects", *options).count("x submit") == 6
 
 
 @pytest.mark.parametrize("interfaces", ["client,sync,embedded,http", "cli,baseline", "page"])

@@ -82,11 +82,16 @@ Scans._begin_if_due = lambda self: None
 """The nodes compare only the rows that commands write."""
 
 APPLIES_ENDINGS_TWICE = """
-from fencepost.machines.applying.applier import ProposalApplier
-def deliver(self, entry, ending, recalled, true=ProposalApplier._deliver):
-    if entry.index % 100 == 0:
-        self._apply(entry, ending, recalled)
-    return true(self, entry, ending, recalled)
-ProposalApplier._deliver = deliver
+from itertools import count
+from fencepost.machines.applying import applier, endings
+def forget(self, entry, ending, recalled, true=applier.ProposalApplier._deliver):
+    result = true(self, entry, ending, recalled)
+    self.ids.endings.pop(ending.operation_id, None)
+    return result
+async def repeat(self, term, commands, true=endings.MachineResource._deliver, calls=count()):
+    if next(calls) % 20 == 0:
+        await true(self, term, commands)
+    return await true(self, term, commands)
+applier.ProposalApplier._deliver, endings.MachineResource._deliver = forget, repeat
 """
-"""Every node gives its machine about one ending in a hundred twice."""
+"""No node remembers which endings it has delivered, and the leader delivers every twentieth batch twice."""

@@ -54,7 +54,7 @@ FAULTS = {
     "the strict check hides dead letters": (
         BOOKING_DIES,
         changed("outbox.health.findings", "_open_decisions", "resource.dead", "0"),
-        r"rule 2: book-\d+ has stood still",
+        r"rule 2: book-\d+ does not end, although the operator followed the manual",
     ),
     "lost effects are not listed": (
         FAILOVER,

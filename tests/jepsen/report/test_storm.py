@@ -20,6 +20,7 @@ from fencepost.jepsen.rigs.report.storm import (
 )
 from fencepost.outbox.dispatch.choosing.breaker import Breakers
 from fencepost.outbox.dispatch.ledger_check import PAGE
+from fencepost.outbox.dispatch.policy import RetryPolicy
 from fencepost.outbox.state.command_state import CommandState
 from fencepost.outbox.state.record import CommandRecord
 
@@ -67,7 +68,6 @@ def check(seen: Storm) -> None:
     # Failovers and refused connections do not count as failed attempts.
     assert {(operation.state, operation.failures) for operation in of(seen, DEAD)} == {(CommandState.COMMITTED, 0)}
     assert {operation.failures for operation in of(seen, SLOW)} == {0}
-    assert all(operation.failures <= 10 for operation in of(seen, FAILING))
     assert sum(seen.calls_each_second(SLOW)[5:7]) == 4, "the slow endpoint runs at its concurrency limit"
 
 
@@ -75,16 +75,24 @@ def check(seen: Storm) -> None:
 @pytest.mark.requirement(83)
 @pytest.mark.endure
 @pytest.mark.usefixtures("without_breakers")
-def test_failovers_cause_no_retry_storm() -> None:
-    seen = storm(seed=2, pending=SMALL)
+@pytest.mark.parametrize("max_attempts", [None, 10])
+def test_failovers_cause_no_retry_storm(max_attempts: int | None) -> None:
+    seen = storm(seed=2, pending=SMALL, policy=RetryPolicy(max_attempts))
     check(seen)
+    ends = {(operation.state, operation.failures) for operation in of(seen, FAILING)}
+    if max_attempts:
+        # A failover during its last attempt leaves a command in doubt.
+        assert ends - {(CommandState.IN_DOUBT, max_attempts - 1)} == {(CommandState.DEAD, max_attempts)}
+    else:
+        assert {state for state, _ in ends} == {CommandState.RETRY_WAIT}
     assert hurried(seen) == [], "a new leader forgot the backoffs"
 
 
 @pytest.mark.scenario("S53")
 @pytest.mark.endure
 def test_no_retry_storm_with_ten_thousand_commands() -> None:
-    check(storm())
+    check(seen := storm())
+    assert all(operation.failures <= 10 for operation in of(seen, FAILING))
 
 
 # -- the picture -------------------------------------------------------------------------------------

@@ -26,7 +26,8 @@ WRITERS = 8
 
 def apply(db, context, row: int | None) -> None:
     if row is None:
-        db.executemany("INSERT INTO files VALUES (NULL, 0, ?)", [(bytes(ROW_BYTES),)] * ROWS_AT_ONCE)
+        # The log records parameters. Bodies in them would leave the volume far fuller than 70 % before the join.
+        db.executemany("INSERT INTO files VALUES (NULL, 0, zeroblob(?))", [(ROW_BYTES,)] * ROWS_AT_ONCE)
     else:
         body = context.index.to_bytes(8) * (ROW_BYTES // 8)
         db.execute("UPDATE files SET edits = edits + 1, body = ? WHERE id = ?", (body, row))
