@@ -33,6 +33,24 @@ def test_the_summary_names_what_failed_or_was_left_out(tmp_path, steps, code, li
     assert last.endswith("passed: {}, left out: {}, failed: {}".format(*counts))
 
 
+COMMIT = "git -c user.name=a -c user.email=a@example.org commit -q --allow-empty -m a"
+
+
+@pytest.mark.parametrize(
+    ("between", "repeated"),
+    [("resume=true", "b"), ("", "ab"), (f"resume=true; {COMMIT}", "ab"), ("resume=true; touch new", "ab")],
+)
+def test_a_resumed_run_skips_only_what_has_passed_on_its_commit(tmp_path, between, repeated):
+    def run(before, second):
+        script = f"set -euo pipefail; whole=60; {before or ':'}; . '{ROOT}/.ci/steps'; step a 9 true; {second}; summary"
+        return run_process(["bash", "-c", script], cwd=tmp_path, exits=None).stdout
+
+    run(f"git init -q; echo build >.git/info/exclude; {COMMIT}", "step b 9 false")
+    printed = run(between, "step b 9 true")
+    assert re.findall(r"ci: (.) \(at most", printed) == list(repeated)
+    assert printed.endswith("passed: 2, left out: 0, failed: 0\n")
+
+
 def test_background_work_that_breaks_off_fails_the_run(tmp_path):
     script = f"set -euo pipefail; whole=60; . '{ROOT}/.ci/steps'; work() {{ false; step a 9 true; }}; beside work; join"
     assert run_process(["bash", "-c", script], cwd=tmp_path, exits=None).returncode == 1
