@@ -5,8 +5,8 @@ import asyncio
 import json
 import os
 import signal
-from collections.abc import Awaitable, Callable
-from contextlib import closing, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, closing, suppress
 from pathlib import Path
 from typing import Any
 
@@ -24,6 +24,19 @@ def arguments() -> argparse.Namespace:
     parser.add_argument("--port", type=int, required=True)
     parser.add_argument("--release", type=int, required=True)
     return parser.parse_known_args()[0]  # The cluster also passes the words "node start".
+
+
+@asynccontextmanager
+async def listening(
+    respond: Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]], port: int
+) -> AsyncIterator[asyncio.Server]:
+    with closing(await asyncio.start_server(respond, "127.0.0.1", port)) as server:
+        try:
+            yield server
+        finally:
+            # asyncio prints a traceback if a server closes between accepting a connection and making its transport.
+            asyncio.get_running_loop().remove_reader(server.sockets[0].fileno())
+            await asyncio.sleep(0)
 
 
 async def serve(
@@ -51,14 +64,13 @@ async def serve(
     terminated = asyncio.Event()
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, terminated.set)
     try:
-        async with node:
-            with closing(await asyncio.start_server(respond, "127.0.0.1", port)):
-                ends = [asyncio.ensure_future(node.stopped()), asyncio.ensure_future(terminated.wait())]
-                ends += [asyncio.ensure_future(beside())] if beside else []
-                done, pending = await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
-                for each in pending:
-                    each.cancel()
-                await asyncio.gather(*done)
+        async with node, listening(respond, port):
+            ends = [asyncio.ensure_future(node.stopped()), asyncio.ensure_future(terminated.wait())]
+            ends += [asyncio.ensure_future(beside())] if beside else []
+            done, pending = await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
+            for each in pending:
+                each.cancel()
+            await asyncio.gather(*done)
     except MachineTooOld as error:  # The story may have caused this, and each line of a traceback counts as an error.
         os.write(1, json.dumps({"event": TOO_OLD, "level": "error", "error": error.message}).encode() + b"\n")
         raise SystemExit(1) from error
