@@ -12,7 +12,7 @@ from ....outbox.dispatch.resource_session import ResourceSession
 from ....outbox.dispatch.restored_lanes import RestoredLanes
 from ....outbox.health.progress import ResourceProgress, WaitSearch
 from ....outbox.service.admission import Admission
-from ....outbox.state import operator_requests
+from ....outbox.state import lifecycle, operator_requests
 from ....outbox.state.backlog import Backlog
 from ....sources.relay import Relay
 from ....sources.window import Window
@@ -27,7 +27,12 @@ MUTANTS = (
         Dispatcher._execute,
         " or any(map(_CANCEL_NS, batch.commands))",
         "",
-    )._replace(also=((Dispatcher._why_not_repeated, "if command.cancel_ns:", "if False:"),)),
+    )._replace(
+        also=(
+            (Dispatcher._why_not_repeated, "if command.cancel_ns:", "if False:"),
+            (lifecycle.apply_activation, "if command.cancel_ns and (", "if False and ("),
+        )
+    ),
     _mutant(
         "a client sends a command before the earlier ones of its lane are committed",
         Engine.start,

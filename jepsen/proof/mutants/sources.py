@@ -53,7 +53,9 @@ MUTANTS = (
         (_NO_ENDINGS,),
     ),
     # An older database
-    _mutant("a restored source is not noticed", comparison._has_gone_back, "stamp.serial < record.confirmed", "False"),
+    _mutant(
+        "a restored source is not noticed", comparison._has_gone_back, "stamp.serial < record.confirmed", "False"
+    )._replace(also=((comparison.compare, "if is_compared and record.receipts_from", "if False"),)),
     _mutant("a row of a restored source is taken for a repeat", step._known_row_read, "if name in", "if None in"),
     _mutant(
         "an accepted loss frees its id",

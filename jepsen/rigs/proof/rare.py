@@ -234,7 +234,7 @@ RARE = {
     "kept cancellations are not repeated": _KEPT._replace(settings={**_KEPT.settings, "resources": "ledger"}),
     # Features that meet
     "a command is executed to find out whether it can be cancelled": _features(
-        "operator.pause membership.transfer", 6, level=FLOOR_LEVEL, queryable=0
+        "operator.backlog process.step-down", 20, level=FLOOR_LEVEL, queryable=0
     ),
     "a client sends a command before the earlier ones of its lane are committed": _features(
         "clients.pipeline", max_pending=4
