@@ -27,7 +27,6 @@ class Providers(ThreadingHTTPServer):
     def __init__(self) -> None:
         super().__init__(("127.0.0.1", 0), _Request)
         self.applied: list[tuple[Work, float]] = []
-        self.declined: list[tuple[Work, float]] = []
         self.trouble: Trouble | None = None
         self.kept_waiting: str | None = None
         """The customer whose charge is applied, but gets no answer until this changes."""
@@ -53,7 +52,6 @@ class Providers(ThreadingHTTPServer):
         if status in (BUSY, FAILS_BEFORE):
             return status
         if work.effect == "charge" and request["declined"]:
-            self.declined.append((work, time.time()))
             return 402
         with self._lock:
             if not request["key"] or request["key"] not in self._known:

@@ -1,6 +1,5 @@
 """The operator's way from a backup or a surviving node to a cluster that works, as docs/backup.md describes it."""
 
-import math
 import re
 import shutil
 import time
@@ -48,9 +47,7 @@ def stop_for_good(site: Site, *hosts: str, kill: bool = False) -> None:
     since = time.time() - UNCOPIED_S
     site.processes.stop(*hosts, kill=kill)
     if site.keeps_rows:
-        cancelled = [(Work("charge", each.ticket), each.cancelled_at) for each in [*site.customers.orders.values()]]
-        ended = [*site.providers.applied, *site.providers.declined, *cancelled]
-        site.judge.exempt(Exemption.ENDING_NOT_COPIED, (work for work, at in ended if since < at < math.inf))
+        site.judge.exempt(Exemption.ENDING_NOT_COPIED, (work for work, at in site.providers.applied[:] if at > since))
 
 
 def excuse_restore(site: Site, backup: Backup) -> set[Work]:

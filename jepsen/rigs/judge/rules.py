@@ -15,7 +15,7 @@ PATIENCE_S = STALL_AFTER_S + 15
 """How long work may stand still while the check passes."""
 CLOCK_ERROR_S = 0.25
 UNCOPIED_S = 0.5
-"""How long after a command has ended its ending may still be missing from a source with ``keep_rows``."""
+"""How long after an effect its ending may still be missing from a source with ``keep_rows``."""
 FAR_S = 86_400.0
 """An order that is due this much later can always be cancelled in time. No run waits for it."""
 LEDGERS = 3
