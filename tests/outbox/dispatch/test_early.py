@@ -176,3 +176,21 @@ def test_redrive_in_the_same_write_goes_first_in_its_lane():
         assert leader.record("a").index == leader.record("x").lane_position + 1
         world.settle()
         assert leader.record("x").history[-1].index < leader.record("a").history[1].index
+
+
+def test_cancellation_that_commits_together_with_the_dispatch_entry_prevents_the_call():
+    with World(keyed()) as world:
+        leader = idle_leader(world)
+        command = Command("a", "ledger", "credit", "", b"{}", leader.loop.cluster_time_ns() + 10**9)
+        request = SubmitRequest(7, int(Wait.COMMITTED), encode(command))
+        leader.process.loop.call_soon(leader.service.submit, world.connection, [request])
+        world.advance(0.5)
+        before = leader.raft.log.last_index
+        world.until(lambda: leader.raft.log.last_index > before)
+        world.isolate(leader.name)
+        world.call(leader, "command.cancel", id="a")
+        world.advance(0.01)
+        world.heal()
+        world.until(lambda: leader.record("a").state in ("cancelled", "succeeded"))
+        assert "dispatched" in [row.state for row in leader.record("a").history]
+        assert (leader.record("a").state, executed(world)) == ("cancelled", ["first"])
