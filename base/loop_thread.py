@@ -44,7 +44,7 @@ class LoopThread:
             if self._stopped:
                 raise LoopStopped
             if self._running is None:
-                if green := _threads_are_greenlets():
+                if green := threads_are_greenlets():
                     _patch_lock_of_thread_pools()
                 loop = _cooperative_loop() if green else self._new_loop()
                 thread = threading.Thread(target=self._main, args=(loop, green), name=self._name, daemon=True)
@@ -97,7 +97,7 @@ class LoopThread:
 # program's connections, and gevent ties a socket to the real thread that opened it.
 
 
-def _threads_are_greenlets() -> bool:
+def threads_are_greenlets() -> bool:
     monkey = sys.modules.get("gevent.monkey")
     return monkey is not None and bool(monkey.is_module_patched("threading"))
 
@@ -115,7 +115,7 @@ def _patch_lock_of_thread_pools() -> None:
 
 def start_in_signal_handler(thread: threading.Thread) -> None:
     """Starting a thread waits for it. A signal may have interrupted gevent's own loop, where nothing may wait."""
-    if _threads_are_greenlets():
+    if threads_are_greenlets():
         sys.modules["gevent"].spawn(thread.start)
     else:
         thread.start()

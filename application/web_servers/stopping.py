@@ -13,6 +13,7 @@ from typing import Any
 from ...base.forks import PerProcess
 from ...base.loop_thread import start_in_signal_handler
 from . import gunicorn, uwsgi
+from .missed_signals import wake_for
 
 
 def stop_before_exit(stop: Callable[[], object]) -> None:
@@ -56,6 +57,7 @@ def _before_sigterm(stop: Callable[[], object]) -> None:
         _AT_SIGTERM.get().append(stop)
         if signal.getsignal(signal.SIGTERM) is signal.SIG_DFL:
             signal.signal(signal.SIGTERM, _terminate)
+            wake_for(signal.SIGTERM)
 
 
 def _after_uvicorn(server: Any, stop: Callable[[], object]) -> None:

@@ -75,6 +75,31 @@ single.start()
 gevent.get_hub().loop.run_callback(signal.raise_signal, signal.SIGTERM)
 time.sleep(600)  # This lets gevent run the callback, whose signal ends the process.
 """
+MISSES_THE_SIGNAL = """
+import signal, threading, time
+
+single.start()
+# A signal that another thread receives interrupts no call of the main thread, just like one that comes too early.
+threading.Timer(0.2, signal.raise_signal, [signal.SIGTERM]).start()
+time.sleep(600)
+"""
+FORKS = """
+import signal
+
+single.start()
+if not os.fork():
+    os._exit((signal.set_wakeup_fd(-1), signal.getsignal(signal.SIGURG)) != (-1, signal.SIG_DFL))
+assert os.wait()[1] == 0
+"""
+HAS_ITS_OWN_WAKEUP = """
+import signal, socket
+
+own, _ = socket.socketpair()
+own.setblocking(False)
+signal.set_wakeup_fd(own.fileno())
+single.start()
+assert (signal.set_wakeup_fd(-1), signal.getsignal(signal.SIGURG)) == (own.fileno(), signal.SIG_DFL)
+"""
 GUNICORN = "-m", "gunicorn", "--preload", "--bind", "unix:app.sock", "app:app"
 
 
@@ -130,6 +155,17 @@ def test_sigterm_may_interrupt_the_loop_of_gevent(capfd):
     with running(WAITS_UNDER_GEVENT, "app.py") as program:
         assert program.wait(timeout=60) == -signal.SIGTERM
     assert "Traceback" not in capfd.readouterr().err
+
+
+def test_a_main_thread_does_not_sleep_through_sigterm():
+    with running(MISSES_THE_SIGNAL, "app.py") as program:
+        assert program.wait(timeout=60) == -signal.SIGTERM
+
+
+@pytest.mark.parametrize("text", [FORKS, HAS_ITS_OWN_WAKEUP], ids=["child", "own"])
+def test_waking_the_main_thread_leaves_the_signals_of_others_alone(text):
+    with running(text, "app.py") as program:
+        assert program.wait(timeout=60) == 0
 
 
 def test_a_skipped_start_is_logged():
