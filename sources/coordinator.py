@@ -158,11 +158,11 @@ class SourceCoordinator(LoopObserver):
             self._loop.wake()
         self._gate.cleared_ns, self._gate.late_source = cleared_ns, late
 
-    def unkept_from_ns(self) -> int:
+    def unkept_from_ns(self, succeeded: bool) -> int:
         relays = (relay for name, (relay, _) in self._running.items() if self.sources[name].keep_ns)
         keepers = (each.exchange.endings for each in relays if each.progress.state != "unavailable")
         waits = (each.wait for each in keepers if each.is_behind)
-        return min((each.unkept_from_ns(self._loop.wake) for each in waits), default=TIME_NS_MAX)
+        return min((each.unkept_from_ns(succeeded, self._loop.wake) for each in waits), default=TIME_NS_MAX)
 
     def were_read_since(self, time_ns: int) -> bool:
         waiting = [

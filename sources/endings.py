@@ -22,9 +22,10 @@ from ..outbox.state.receipt import enqueuing_entry
 from ..outbox.state.record import AT_REST, CommandRecord
 from ..raft.core.entry import Entry, EntryKind
 from .ending_rows import DIGEST_BYTES, KeptEnding, encode
-from .renamed_follow_ups import WaitForEndings
 from .table import Table, run_on
 
+HOLD_S = 2.0
+"""How long follow-ups wait for a source that stores no ending, and does not fail either."""
 UNWRITTEN_MAX = 100_000
 """With this many endings unwritten, further ones are not queued. The next write finds them by scanning the state."""
 PAUSE_S = 0.01
@@ -39,6 +40,41 @@ VISITED_AT_ONCE = 1000
 _SUCCEEDED = CommandState.SUCCEEDED
 _NAMING = (codec.CANCEL, codec.ABANDON, codec.DISCARD, codec.LOSSES)
 """The entry types that can change an ended command without returning it, so that it has to be looked up by id."""
+
+
+class WaitForEndings:
+    """Delays a follow-up until a source has stored its command's ending.
+
+    If the follow-up ran earlier, a restored log would not know of it, and could repeat or contradict it.
+    """
+
+    def __init__(self, node_loop: asyncio.AbstractEventLoop) -> None:
+        self._node_loop = node_loop
+        self._stored_ns = 0
+        self._waiting: tuple[asyncio.TimerHandle, Callable[[], None]] | None = None
+        """The timer that ends the wait if no write does, and the function to call when the wait has ended."""
+        self._is_late = False
+        self.is_needed = False
+        """Whether the follow-up of a success has had to wait."""
+
+    def unkept_from_ns(self, succeeded: bool, then: Callable[[], None]) -> int:
+        """The time up to which endings have been stored. ``then`` is called when that time changes."""
+        self.is_needed |= succeeded
+        if self._is_late:
+            return codec.TIME_NS_MAX
+        self._waiting = self._waiting or (self._node_loop.call_later(HOLD_S, self._end, True), then)
+        return self._stored_ns
+
+    def stored(self, until_ns: int) -> None:
+        self._stored_ns = until_ns
+        self._end(False)
+
+    def _end(self, is_late: bool) -> None:
+        self._is_late = is_late
+        if self._waiting:
+            (timer, then), self._waiting = self._waiting, None
+            timer.cancel()
+            then()
 
 
 class EndingKeeper:

@@ -3,7 +3,7 @@
 A follow-up with a positional id (see ``outbox/state/follow_up_ids.py``) gets a new one when its command ends again, so
 its resource cannot recognise the repeat. With ``keep_rows``, four measures make up for that:
 
-- :class:`WaitForEndings` starts a follow-up only once a source has stored the ending that names it.
+- Even the follow-up of a success starts only once a source has stored the ending that names it.
 - :class:`RenamedFollowUps` gives the new follow-up the ending of the old one, its *predecessor*.
 - A predecessor without a kept ending may have succeeded in the last moment. :func:`note_predecessors` writes its id
   into the log, and :class:`Predecessors` looks that up in the ledger, after the claim and before the activation.
@@ -13,8 +13,7 @@ A follow-up with a stable id needs none of this, unless a kept ending names anot
 was raised after the backup, or if a kept row enters the restored log in a later round (see ``outbox/state/rounds.py``).
 """
 
-import asyncio
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Collection, Mapping
 
 from msgspec.structs import replace
 
@@ -24,7 +23,7 @@ from ..outbox.capabilities import Success, capabilities
 from ..outbox.dispatch.calls.batch import attempt_of, checked_answer, in_parts
 from ..outbox.dispatch.calls.timeouts import ANSWER_TIMEOUT_S, bounded
 from ..outbox.resource import Attempt, QueryStatus, Resource, is_queryable
-from ..outbox.state.codec import OMITTED_RESULT, TIME_NS_MAX, Dispatch, DispatchRow, OutboxEntry, Outcome, OutcomeRow
+from ..outbox.state.codec import OMITTED_RESULT, Dispatch, DispatchRow, OutboxEntry, Outcome, OutcomeRow
 from ..outbox.state.command_state import CommandState
 from ..outbox.state.follow_up_ids import incarnation_of, is_stable_id
 from ..outbox.state.follow_ups import origin_of
@@ -36,8 +35,6 @@ from .agreement.events import LogState, Refuse, Why, source_key
 from .agreement.step import is_behind
 from .ending_rows import KeptEnding, superseded_follow_up, unfinished_follow_up
 
-HOLD_S = 2.0
-"""How long follow-ups wait for a source that stores no ending, and does not fail either."""
 REPLACES = "not executed yet: before the restore it was "
 """Starts the error of a restored follow-up, and is followed by the ids of its predecessors."""
 PAGE = 256
@@ -52,41 +49,6 @@ def may_be_renamed(machine: OutboxState, level_index: int) -> bool:
     if machine.level >= FORGOTTEN_IDS_LEVEL:
         return machine.stable_ids_ns > 0 and machine.forgotten_ids.last_ns <= machine.stable_ids_ns
     return bool(machine.incarnations) and machine.incarnations[0][0] < level_index and machine.rounds.current < 2
-
-
-class WaitForEndings:
-    """Delays a follow-up until a source has stored its command's ending.
-
-    If the follow-up ran earlier, a restored log would not know of it, and would run it again.
-    """
-
-    def __init__(self, node_loop: asyncio.AbstractEventLoop) -> None:
-        self._node_loop = node_loop
-        self._stored_ns = 0
-        self._waiting: tuple[asyncio.TimerHandle, Callable[[], None]] | None = None
-        """The timer that ends the wait if no write does, and the function to call when the wait has ended."""
-        self._is_late = False
-        self.is_needed = False
-        """Whether any follow-up has had to wait."""
-
-    def unkept_from_ns(self, then: Callable[[], None]) -> int:
-        """The time up to which endings have been stored. ``then`` is called when that time changes."""
-        self.is_needed = True
-        if self._is_late:
-            return TIME_NS_MAX
-        self._waiting = self._waiting or (self._node_loop.call_later(HOLD_S, self._end, True), then)
-        return self._stored_ns
-
-    def stored(self, until_ns: int) -> None:
-        self._stored_ns = until_ns
-        self._end(False)
-
-    def _end(self, is_late: bool) -> None:
-        self._is_late = is_late
-        if self._waiting:
-            (timer, then), self._waiting = self._waiting, None
-            timer.cancel()
-            then()
 
 
 class RenamedFollowUps:

@@ -7,6 +7,7 @@ from collections.abc import Callable
 
 from ...base.token import FencingToken
 from ..state.codec import Cancel, Definitions, Enqueued, OutboxEntry, Place
+from ..state.command_state import CommandState
 from ..state.follow_ups import enqueue_entry
 from ..state.on_end import MACHINE, OnEnd, OnEndByEffect, OnEndInLane, rows_of
 from ..state.operator_requests import BY_ENTRY
@@ -75,10 +76,12 @@ class FollowUps:
         if self._enqueuing or not machine.index_queue:
             return
         entries: list[OutboxEntry] = []
-        size, previous, unkept_ns = 0, machine.placed, self._context.gate.unkept_from_ns()
+        size, previous, unkept_ns = 0, machine.placed, dict[bool, int]()
         for each in machine.index_queue.values():
             if isinstance(each, FollowUp):
-                if each.time_ns >= unkept_ns and each.resource != MACHINE:
+                if (succeeded := each.state == CommandState.SUCCEEDED) not in unkept_ns:
+                    unkept_ns[succeeded] = self._context.gate.unkept_from_ns(succeeded)
+                if each.time_ns >= unkept_ns[succeeded] and each.resource != MACHINE:
                     break
                 entries.append(enqueue_entry(each))
                 size += len(each.request) + len(each.result)

@@ -51,8 +51,8 @@ class SourceGate:
         """Whether the address of the resource's database has led to another server than this one since this time."""
         return False
 
-    def unkept_from_ns(self) -> int:
-        """Follow-ups from this time on wait, because a source is about to store the endings that name their ids."""
+    def unkept_from_ns(self, succeeded: bool) -> int:
+        """Follow-ups of successes, or of other endings, wait from this time on: a source is about to store these."""
         return TIME_NS_MAX
 
     def look_up_at_claim(

@@ -188,11 +188,16 @@ class AgreementGate(SourceGate):
         confirmed = [each for each in sources if self._relays.has_address(each, since_ns)]
         return step(self._records.state(), LedgerAnswered(name, server, sources, confirmed))
 
-    def unkept_from_ns(self) -> int:
-        """The time from which follow-ups wait for stored endings. None waits while kept rows are still unread."""
-        level_index = self._loop.applier.cluster.state.level_index
-        waits = self._keeping and not self.unread and may_be_renamed(self._machine, level_index)
-        return self._relays.unkept_from_ns() if waits else TIME_NS_MAX
+    def unkept_from_ns(self, succeeded: bool) -> int:
+        """The time from which follow-ups wait for stored endings. None waits while kept rows are still unread.
+
+        Without its ending, a restored cluster could execute a command whose failure or cancellation has been reported.
+        A success ends the same way again, so its follow-up waits only if a restore may give it another id.
+        """
+        if not self._keeping or self.unread:
+            return TIME_NS_MAX
+        waits = not succeeded or may_be_renamed(self._machine, self._loop.applier.cluster.state.level_index)
+        return self._relays.unkept_from_ns(succeeded) if waits else TIME_NS_MAX
 
     def look_up_at_claim(self, resource: Resource, token: FencingToken) -> Callable[[], Awaitable[list[Outcome]]]:
         return Predecessors(self._machine, resource, token).look_up

@@ -24,7 +24,7 @@ class Relays(Protocol):
 
     def is_unavailable(self, name: str) -> bool: ...
 
-    def unkept_from_ns(self) -> int:
+    def unkept_from_ns(self, succeeded: bool) -> int:
         """The earliest time from which some available source with ``keep_rows`` has not stored the endings yet."""
 
     def were_read_since(self, time_ns: int) -> bool:

@@ -9,7 +9,7 @@ from fencepost.jepsen.sim.table import SimTable
 from fencepost.outbox.state.codec import Retention
 from fencepost.outbox.state.invariants import check
 from fencepost.sources.agreement import gate
-from fencepost.sources.renamed_follow_ups import HOLD_S
+from fencepost.sources.endings import HOLD_S
 
 from ..floor import without_floor
 from .recovering import sql

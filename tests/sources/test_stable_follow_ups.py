@@ -82,6 +82,31 @@ def test_chain_takes_effect_once_through_two_restores(shop, in_backup):
         restore(shop, saved, "cards")
 
 
+@pytest.mark.parametrize("shop", [KEEPING], indirect=True)
+@pytest.mark.parametrize("state", ["succeeded", "failed", "cancelled"])
+def test_only_a_success_is_reported_before_the_source_has_stored_it(shop, monkeypatch, state):
+    shop.call("resource.pause", name="cards")
+    submit(shop, "paid", "cards")
+    stores, store = asyncio.Event(), SimTable.keep_endings
+
+    async def store_late(*arguments):
+        await stores.wait()
+        return await store(*arguments)
+
+    monkeypatch.setattr(SimTable, "keep_endings", store_late)
+    shop.refusing = {"paid"} if state == "failed" else set()
+    if state == "cancelled":
+        shop.call("command.cancel", id="paid")
+    else:
+        shop.call("resource.resume", name="cards")
+    reports = [("relay", state), ("report", "succeeded")]
+    assert shop.node("n1").machine.commands["paid"].state == state
+    assert told(shop) == (reports if state == "succeeded" else [])
+    stores.set()
+    shop.work(0.5)
+    assert told(shop) == reports
+
+
 @pytest.mark.parametrize("is_refused", [False, True], ids=["this release's ledger", "another ledger"])
 def test_ending_with_another_result_counts_as_delivered(shop, monkeypatch, is_refused):
     if is_refused:
@@ -338,7 +363,7 @@ def test_kept_row_does_not_repeat_its_follow_up_in_a_later_round(shop):
 
 
 @pytest.mark.parametrize("shop", [KEEPING], indirect=True)
-def test_follow_up_does_not_wait_for_its_ending_to_be_kept(shop, monkeypatch):
+def test_follow_up_does_not_wait_for_a_success_to_be_kept(shop, monkeypatch):
     saved = shop.save_log()
     with monkeypatch.context() as patch:
         patch.setattr(SimTable, "keep_endings", lambda *_: asyncio.Event().wait())
