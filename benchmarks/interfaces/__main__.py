@@ -14,6 +14,7 @@ caller's peak memory. The page's figures are those of Chromium, and include its 
 
 import argparse
 import asyncio
+import ctypes
 import importlib.util
 import inspect
 import json
@@ -38,6 +39,7 @@ INTERFACES = {
     "page": "Page",
     "baseline": "Baseline",
 }
+SET_CHILD_SUBREAPER = 36
 SLOW_CALLS = {"cli": 3, "page": 3, "baseline": 3}
 """The most calls of a quick feature through these interfaces."""
 
@@ -136,6 +138,8 @@ def main() -> None:
     if "page" in interfaces and not (shutil.which("chromium") and importlib.util.find_spec("playwright")):
         print("The page is not measured. To have it:  apt-get install chromium  &&  pip install playwright")
         interfaces.remove("page")
+    # Chromium leaves orphans. Unless this process adopts them, their time counts as a disturbance by other programs.
+    ctypes.CDLL(None).prctl(SET_CHILD_SUBREAPER, 1, 0, 0, 0)
     tables = [asyncio.run(run(size, arguments)) for size in sizes]
     print_table(tables[-1], sizes[-1], interfaces)
 
