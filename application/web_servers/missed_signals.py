@@ -37,7 +37,7 @@ def wake_for(number: signal.Signals) -> None:
     def watch() -> None:
         while arrived := os.read(reader, 256):
             for _ in range(TRIES if number in arrived else 0):
-                time.sleep(PAUSE_S)
+                time.sleep(PAUSE_S)  # A wake-up that comes before the main thread has blocked is missed too.
                 if signal.getsignal(number) is handler:
                     signal.pthread_kill(main, _WAKE)
 

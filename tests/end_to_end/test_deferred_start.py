@@ -81,7 +81,7 @@ import signal, threading, time
 single.start()
 # A signal that another thread receives interrupts no call of the main thread, just like one that comes too early.
 threading.Timer(0.2, signal.raise_signal, [signal.SIGTERM]).start()
-time.sleep(600)
+time.sleep(600)  # This is the call that must be interrupted. The signal ends the process long before it returns.
 """
 FORKS = """
 import signal
