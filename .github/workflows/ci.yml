@@ -15,7 +15,7 @@ permissions:
 jobs:
   ci:
     runs-on: ubuntu-latest
-    timeout-minutes: 305 # .ci/run has its own, shorter limits.
+    timeout-minutes: 360 # .ci/run has its own, shorter limits.
     # .ci/run installs Debian packages, and some tests need root for namespaces and mounts.
     container:
       image: python:3.15-bookworm
