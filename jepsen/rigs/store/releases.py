@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from ....api.proposals.envelope import NOT_REPLAYED
 from ....base.errors import CheckFailed
 from ....base.redaction import class_in
 from . import serving, store
@@ -20,7 +21,6 @@ from .serving import TOO_OLD
 
 GAVE_WAY = "state_differs"
 """The event that a node logs when it finds its state wrong."""
-NOT_REPLAYED = "could not be replayed"
 _APPLY = '    db.execute("UPDATE counter'
 _PROPOSE = "        try:\n            applied"
 

@@ -27,6 +27,13 @@ def test_stale_reads_are_rejected(tmp_path):
 
 
 @pytest.mark.endure
+def test_node_that_cannot_replay_the_leaders_sql_has_noticed_its_altered_file(tmp_path):
+    # The release of a new field brings crashes, without which the run has too few retries to pass.
+    outcome = run_careless(tmp_path, seed=2, mistakes=["used_row", "field"], note=print)
+    assert (outcome.summary, outcome.violations, outcome.counts["used_row"]) == ("history ok", [], 1)
+
+
+@pytest.mark.endure
 @pytest.mark.parametrize("prelude", [DISK_FORGETS_IDS, DISK_NEVER_INSTALLS], ids=["ids", "installs"])
 def test_planted_fault_is_caught(tmp_path, prelude):
     with pytest.raises(CheckFailed, match=r"and later with|ended by itself|no such table|no node answered") as raised:
