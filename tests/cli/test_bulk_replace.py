@@ -18,6 +18,8 @@ from .bulk_helpers import PAYOUTS, bulk, counts, write
 from .nodes import Cluster
 from .running import run, run_json
 
+pytestmark = pytest.mark.slow
+
 REPLACE = ("--replace", "failed")
 
 

@@ -306,6 +306,7 @@ def test_an_id_keeps_the_zero_that_an_amount_may_lose():
     assert (escaped("1.10", is_name=True), escaped("1.10")) == ("'1.10", "1.10")
 
 
+@pytest.mark.slow
 @given(st.text("'\"=-@,; \t\r\n01.aE"), st.booleans())
 def test_every_cell_reads_back_as_it_was(cell, is_name):
     assert unescaped(escaped(cell, is_name=is_name)) == cell

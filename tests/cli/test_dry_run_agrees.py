@@ -24,6 +24,8 @@ from fencepost.server.config.extensions import Extensions
 from .nodes import Cluster
 from .running import run
 
+pytestmark = pytest.mark.slow
+
 SEEDS = [*range(8), *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(8, 48))]
 LINES = 60
 FAR_NS = 50_000 * 86_400 * 10**9

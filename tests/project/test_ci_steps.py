@@ -10,6 +10,8 @@ import pytest
 from ..processes import run_process, start_process
 from .tree import ROOT
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize(
     ("steps", "code", "line", "counts"),

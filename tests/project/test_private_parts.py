@@ -74,6 +74,7 @@ def private_parts(text: str, everywhere: set[str]) -> set[str]:
     return set(filter(PRIVATE.fullmatch, taken(text, ours)))
 
 
+@pytest.mark.slow
 def test_the_page_lists_every_private_name_with_its_file() -> None:
     rows = (ROOT / "docs/decisions/private-parts.md").read_text().splitlines()
     paths = [path for path in (*module_files(), *DJANGO_APPLICATION.rglob("*.py")) if RIGS not in path.parents]

@@ -13,6 +13,8 @@ from fencepost.transport.wire.codec import Ping
 
 from . import facts, python_reference, reference, state_diagram
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def pages() -> dict[str, str]:

@@ -7,6 +7,8 @@ import pytest
 
 from .tree import ROOT, files_of_the_tests
 
+pytestmark = pytest.mark.slow
+
 ALLOWED: dict[str, str] = {
     "tests/waiting.py::eventually": "the one place that polls: other processes give no event to wait for",
     "tests/cli/nodes.py::pay": "an effect that does not return until the test releases it",

@@ -55,6 +55,7 @@ def _without_links(target: Path) -> Path:
 SENTENCE = "this checkout has no symbolic links"
 
 
+@pytest.mark.slow
 def test_importing_from_a_checkout_without_links_says_so(tmp_path: Path) -> None:
     checkout = _without_links(tmp_path / "checkout")
     run = run_process(

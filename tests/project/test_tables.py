@@ -21,6 +21,7 @@ def test_the_tables_of_scenarios_and_requirements_match_the_test_markers(page):
     assert (ROOT / "tests" / page).read_text(encoding="utf-8") == generated(page), "run make fix"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("page", MARKERS)
 def test_every_scenario_and_requirement_is_listed_once_and_in_order(page):
     assert [row[0] for row in rows(page)] == ITEMS[page]

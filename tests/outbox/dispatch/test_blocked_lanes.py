@@ -30,6 +30,7 @@ def findings(leader):
     return {each.cause: each for each in leader.health.findings()}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("guarantee", Guarantee)
 def test_blocked_lane_is_reported_and_resumes_in_order_after_the_redrive(guarantee):
     with World(ResourceSpec(effects=failing({"old": 2}), policy=ONCE, guarantee=guarantee), voters=ONE) as world:
@@ -46,6 +47,7 @@ def test_blocked_lane_is_reported_and_resumes_in_order_after_the_redrive(guarant
         assert (executed(world), findings(leader)) == (["old", "new"], {})
 
 
+@pytest.mark.slow
 def test_command_that_keeps_failing_is_reported_long_before_it_is_given_up():
     with World(ResourceSpec(effects=failing({"a": 10_000}), policy=RetryPolicy()), voters=ONE) as world:
         leader = world.active_leader()

@@ -381,6 +381,7 @@ def die_after(script, command, attempts):
     return _origin_of(script.machine, attempt_of(enqueue(script)[-1], 1))
 
 
+@pytest.mark.slow
 def test_first_ending_gives_a_machine_the_same_ids_after_any_number_of_attempts_and_later_ones_give_others():
     first, later = set(), []
     for attempts in (1, HISTORY_ROWS_MAX // 2, HISTORY_ROWS_MAX):

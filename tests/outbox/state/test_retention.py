@@ -170,6 +170,7 @@ def test_forgotten_id_that_holds_the_due_time_of_its_command_is_refused(script, 
     assert not is_expired(script.machine, id_made_at(due_ns + SECOND_NS))
 
 
+@pytest.mark.slow
 def test_one_entry_forgets_a_bounded_number_of_commands(script: Script) -> None:
     for number in range(FORGOTTEN_AT_ONCE + 40):
         done(script, f"op{number}")

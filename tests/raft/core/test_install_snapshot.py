@@ -464,6 +464,7 @@ def behind_a_snapshot(chunk_ns: int = 0) -> Cluster:
     return world
 
 
+@pytest.mark.slow
 def test_follower_gets_a_snapshot_and_the_entries_after_it() -> None:
     world = behind_a_snapshot()
     world.propose("n1", b"after")
@@ -500,6 +501,7 @@ def test_slow_snapshot_stops_no_heartbeats() -> None:
     assert len(world.sim.leaders) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.scenario("S36")
 def test_interrupted_snapshot_transfer_resumes() -> None:
     """After the link is cut and restored, only the chunk in flight is sent again."""
@@ -544,6 +546,7 @@ def test_transfer_finishes_even_if_new_snapshots_become_due_faster_than_one_can_
     assert world.snapshots_taken > taken + 3  # Snapshots resume after the transfer.
 
 
+@pytest.mark.slow
 @pytest.mark.scenario("S15")
 def test_lagging_follower_is_sent_exactly_one_snapshot() -> None:
     world = behind_a_snapshot()

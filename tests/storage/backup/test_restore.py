@@ -85,6 +85,7 @@ def test_interrupted_backup_is_complete_or_absent() -> None:
     assert seen == {"whole", "none"}
 
 
+@pytest.mark.slow
 def test_every_bit_flip_of_a_backup_is_refused() -> None:
     disk = saved(CONTENTS[:300])
     whole = disk.read(FILE)

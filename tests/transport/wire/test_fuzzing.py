@@ -58,6 +58,7 @@ def odd_hello(rng, hello):
     return encode_frame(FrameType.HELLO, rng.choice([body, body, body, mutated(rng, body), nested]))
 
 
+@pytest.mark.slow
 def test_frames_decode_or_are_refused_however_the_stream_is_cut(seed, rounds):
     rng = random.Random(seed)
     for _ in range(20 * rounds):
@@ -103,6 +104,7 @@ class Socket(asyncio.Transport):
                 await until(lambda: not getattr(self.protocol, "_queued", False), "processed")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("secure", [False, True], ids=["plain", "tls"])
 async def test_mutated_handshakes_end_cleanly_and_cannot_bypass_tls(tmp_path, seed, rounds, secure):
     rng, pki, node = random.Random(seed), Pki(tmp_path), FakeNode()
