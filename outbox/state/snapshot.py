@@ -25,14 +25,14 @@ from .runs import Run
 from .state import ActivationRecord, Contradiction, ElectionRecord, FollowUp, OutboxState, Purge, Spared
 from .state_digest import command_hash_sum, other_hash_sum, sum_of
 
-FORMAT_VERSION = 11
+FORMAT_VERSION = 12
 """Version 2 added ``Head.hash_sum``. Version 3 added retention and the command fields after ``rows``.
 Version 4 added the archive and compact commands. Version 5 added the chunk of :class:`Additions`.
 Version 6 added two fields to that chunk. Version 7 is that of feature level 5. Version 8 added receipts, losses,
 the commands of state machines, failed follow-ups, and the times that health needs.
 Version 9 is that of feature level 7. Version 10 added the selections that are being cancelled,
 contradictions and rounds. Version 11 added the ids of forgotten commands."""
-_VERSION_OF_LEVEL = {1: 3, 2: 4, 3: 5, 4: 6, 5: 7, 6: 8, 7: 9, 8: 10, 9: 11}
+_VERSION_OF_LEVEL = {1: 3, 2: 4, 3: 5, 4: 6, 5: 7, 6: 8, 7: 9, 8: 10, 9: 11, 10: 12}
 """The version that is written at each feature level."""
 _LEVEL_OF_VERSION = {version: level for level, version in _VERSION_OF_LEVEL.items()}
 COMMANDS_PER_CHUNK = 256

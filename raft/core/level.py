@@ -6,9 +6,9 @@ first version that supports it is recorded too, so that older software can say w
 
 from ...base.errors import ClientError, HandshakeRefused, Outcome
 
-FIRST_VERSIONS = {level: f"0.{level}.0" for level in range(1, 10)}
+FIRST_VERSIONS = {level: f"0.{level}.0" for level in range(1, 11)}
 SUPPORTED_LEVEL = max(FIRST_VERSIONS)
-FLOOR_LEVEL = 8
+FLOOR_LEVEL = 9
 """The level of the previous release. A leader raises its cluster to it before it appends anything else, so only code
 that reads stored entries and snapshots needs to know the lower levels."""
 

@@ -10,7 +10,7 @@ from ..processes import run_process
 from ..project.tree import ROOT
 from ..waiting import eventually_async
 
-PREVIOUS_VERSION, PREVIOUS_COMMIT = "0.8.0", "5096a2d2"
+PREVIOUS_VERSION, PREVIOUS_COMMIT = "0.9.0", "d6c94b2c"
 SNAPSHOTS = "[snapshots]\nentries = 200\nretained = 20\n"
 ALARM = "needs_attention|histories_disagree|command_in_doubt"
 
