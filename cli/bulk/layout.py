@@ -64,6 +64,7 @@ class Reading:
     skip_lines: frozenset[int] = frozenset()
     keep_lines: frozenset[int] = frozenset()
     allow_sums: bool = False
+    trust_formulas: bool = False
 
 
 @dataclass(slots=True)

@@ -108,4 +108,5 @@ def _reading(options: dict[str, Any]) -> Reading:
         skip_lines=frozenset(options["skip_line"]),
         keep_lines=frozenset(options["keep_line"]),
         allow_sums=options["allow_sums"],
+        trust_formulas=options["trust_formulas"],
     )

@@ -56,6 +56,7 @@ _OPTIONS: dict[str, dict[str, Any]] = {
         "metavar": "N", "type": int, "multiple": True, "help": "Bulk: this row is no total or note. Repeatable.",
     },
     "--allow-sums": {"is_flag": True, "help": "Bulk: submit all rows that look like a spreadsheet's total."},
+    "--trust-formulas": {"is_flag": True, "help": "Bulk: take formulas' saved values, whichever program saved them."},
 }  # fmt: skip
 _NAMES = {option: option[2:].replace("-", "_") for option in _OPTIONS}
 FILE_OPTIONS = tuple(_NAMES.values())
