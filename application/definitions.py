@@ -14,7 +14,7 @@ from ..base.shapes import Shape
 from ..base.times import Duration, duration_ns
 from ..base.values import plain
 from ..outbox.dispatch.definition import Definition
-from ..outbox.dispatch.policy import ActivationPolicy, DispatchPolicy, RetryPolicy
+from ..outbox.dispatch.policy import ActivationPolicy, DispatchPolicy, OnDead, RetryPolicy
 from ..outbox.handlers import EffectContext
 from ..outbox.resource import Attempt, Guarantee, Resource
 from ..outbox.state.backlog_limits import Limits
@@ -92,17 +92,20 @@ class Attached:
         }
 
 
-def dispatch_policy(name: str, rate: str | None, burst: int | None, limits: Limits) -> DispatchPolicy:
+def dispatch_policy(name: str, on_dead: str, rate: str | None, burst: int | None, limits: Limits) -> DispatchPolicy:
     """Raises :class:`ConfigurationError`."""
     try:
         interval_ns = 0 if rate is None else parse_rate(rate)
     except ValueError as error:
         raise ConfigurationError(f"resource {name!r}: {error}") from None
+    if on_dead not in list(OnDead):
+        raise ConfigurationError(f'resource {name!r}: on_dead is "block" or "continue", not {on_dead!r}')
     if burst is not None and (not interval_ns or burst < 1):
         raise ConfigurationError(f"resource {name!r}: a burst is 1 or more, and needs a rate")
     if min(limits) < 1:
         raise ConfigurationError(f"resource {name!r}: max_pending and max_pending_bytes are whole numbers above zero")
-    return DispatchPolicy(interval_ns=interval_ns, burst=burst_of(interval_ns, burst), limits=limits)
+    burst = burst_of(interval_ns, burst)
+    return DispatchPolicy(on_dead=OnDead(on_dead), interval_ns=interval_ns, burst=burst, limits=limits)
 
 
 def source_table(

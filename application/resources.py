@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal
 
 from ..base.errors import ConfigurationError
 from ..base.forks import PerProcess
@@ -91,6 +91,7 @@ class OutboxResources:
         concurrency: int = 16,
         horizon: Duration | None = None,
         retry: Retry | None = None,
+        on_dead: Literal["block", "continue"] = "block",
         required: bool = True,
         activation_timeout_s: Duration = 30.0,
         rate: str | None = None,
@@ -103,6 +104,8 @@ class OutboxResources:
         ``guarantee`` is what the external system enforces: ``fenced``, ``keyed``, or ``naked``, which requires
         ``allow_duplicates``. For ``keyed``, ``horizon`` is how long after its first attempt a command may be retried
         (default 23 hours, 0 for no limit); keep it below the time for which the other side remembers a key.
+
+        A dead letter blocks its lane until it is redriven or discarded, unless ``on_dead`` is ``"continue"``.
 
         ``rate``, such as ``"20/s"``, limits the attempts, retries included. ``burst`` of them may start at once.
         Submissions wait while ``max_pending`` commands are unfinished, or their payloads have ``max_pending_bytes``.
@@ -136,11 +139,8 @@ class OutboxResources:
                 around=self._around,
             )
 
-        declared = (
-            Guarantee(guarantee),
-            horizon_ns,
-            dispatch_policy(name, rate, burst, Limits(max_pending, max_pending_bytes)),
-        )
+        dispatch = dispatch_policy(name, on_dead, rate, burst, Limits(max_pending, max_pending_bytes))
+        declared = Guarantee(guarantee), horizon_ns, dispatch
         self._attach(name, Attached(make, retry or Retry(), required, activation_timeout_s, *declared))
         self._concurrency[name] = concurrency
 
@@ -151,6 +151,7 @@ class OutboxResources:
         connect: Callable[[], Any],
         concurrency: int = 8,
         retry: Retry | None = None,
+        on_dead: Literal["block", "continue"] = "block",
         required: bool = True,
         activation_timeout_s: Duration = 30.0,
         rate: str | None = None,
@@ -177,6 +178,7 @@ class OutboxResources:
                 guarantee=Guarantee.FENCED,
                 concurrency=concurrency,
                 retry=retry,
+                on_dead=on_dead,
                 required=required,
                 activation_timeout_s=activation_timeout_s,
                 rate=rate,
@@ -196,6 +198,7 @@ class OutboxResources:
         foreign_keys: bool | None = None,
         allow_keyed: bool = False,
         retry: Retry | None = None,
+        on_dead: Literal["block", "continue"] = "block",
         required: bool = True,
         activation_timeout_s: Duration = 30.0,
     ) -> None:
@@ -214,7 +217,9 @@ class OutboxResources:
             allow_keyed=allow_keyed,
         )
         make = partial(settings.make, environment={})
-        self.attach(name, make, retry=retry, required=required, activation_timeout_s=activation_timeout_s)
+        self.attach(
+            name, make, retry=retry, on_dead=on_dead, required=required, activation_timeout_s=activation_timeout_s
+        )
 
     def attach(
         self,
@@ -222,6 +227,7 @@ class OutboxResources:
         make: ResourceFactory,
         *,
         retry: Retry | None = None,
+        on_dead: Literal["block", "continue"] = "block",
         required: bool = True,
         activation_timeout_s: Duration = 30.0,
         rate: str | None = None,
@@ -231,7 +237,7 @@ class OutboxResources:
     ) -> None:
         """Add a custom :class:`Resource`. The node calls ``make(cluster_id)`` when it starts. The other arguments are
         those of :meth:`handlers`."""
-        dispatch = dispatch_policy(name, rate, burst, Limits(max_pending, max_pending_bytes))
+        dispatch = dispatch_policy(name, on_dead, rate, burst, Limits(max_pending, max_pending_bytes))
         self._attach(name, Attached(make, retry or Retry(), required, activation_timeout_s, dispatch=dispatch))
 
     def _attach(self, name: str, attached: Attached) -> None:

@@ -11,7 +11,7 @@ from typing import Any
 from ..base.settings import format_duration, format_size, settings_of
 from ..base.times import duration_ns
 from ..base.units import SECOND
-from ..outbox.dispatch.policy import RetryPolicy
+from ..outbox.dispatch.policy import OnDead, RetryPolicy
 from ..outbox.resource import Guarantee
 from ..outbox.state.backlog_limits import Limits
 from ..outbox.state.on_end import OnEndInLane
@@ -65,6 +65,7 @@ def _resource(attached: Attached, concurrency: int) -> Table:
         required=attached.required,
         activation_timeout=format_duration(duration_ns(attached.activation_timeout_s)),
         **_retry(attached.retry.policy()),
+        on_dead=None if dispatch.on_dead is OnDead.BLOCK else str(dispatch.on_dead),
         rate=_rate(dispatch.interval_ns) if dispatch.interval_ns else None,
         burst=dispatch.burst if dispatch.interval_ns else None,
         max_pending=None if limits.commands == Limits().commands else limits.commands,

@@ -1,10 +1,12 @@
 """Pauses, retries, rate limits and health of an embedded outbox."""
 
+import sqlite3
+from functools import partial
 from pathlib import Path
 
 import pytest
 
-from fencepost import ConfigurationError, EffectContext, Outbox, Retryable
+from fencepost import ConfigurationError, EffectContext, Outbox, Retry, Retryable
 from tests.waiting import eventually_async
 
 from ..embedded.support import counting
@@ -60,6 +62,49 @@ async def test_a_rate_limit_holds_commands_back(tmp_path: Path) -> None:
 def test_an_invalid_rate_is_refused(limit: dict) -> None:
     with pytest.raises(ConfigurationError, match="resource 'bank'"):
         Outbox().handlers("bank", guarantee="keyed", **limit)
+
+
+@pytest.mark.slow
+async def test_a_lane_goes_on_past_a_dead_letter_only_if_its_resource_says_so(tmp_path: Path) -> None:
+    def send(context: EffectContext, number: int) -> int:
+        if number == 1:
+            raise Retryable("busy")
+        return number
+
+    outbox = Outbox()
+    outbox.handlers("bank", guarantee="keyed", retry=Retry(max_attempts=1))
+    outbox.handlers("mail", guarantee="keyed", retry=Retry(max_attempts=1), on_dead="continue")
+    effects = [outbox.effect(resource=name)(send) for name in ("bank", "mail")]
+    async with counting(tmp_path, outbox=lambda: outbox) as cluster:
+        await cluster.leader()
+        handles = [
+            await outbox.submit(each, n, id=f"{each.resource}-{n}", lane="a") for each in effects for n in (1, 2)
+        ]
+        assert await handles[-1].result() == 2
+
+        async def blocked() -> bool:
+            return [each.name for each in await outbox.findings() if each.cause == "blocked-lane"] == ["bank"]
+
+        await eventually_async(blocked, within_s=30, what="only the lane of the bank is blocked")
+
+
+@pytest.mark.parametrize(
+    "add",
+    [
+        partial(Outbox.handlers, guarantee="keyed"),
+        partial(Outbox.database, connect=partial(sqlite3.connect, ":memory:")),
+        partial(Outbox.sqlite, path="unused.db", effects={"put": "SELECT 1"}),
+        partial(Outbox.attach, make=lambda cluster_id: None),
+    ],
+    ids=lambda add: add.func.__name__,
+)
+def test_every_way_to_add_a_resource_takes_on_dead(add) -> None:
+    outbox = Outbox()
+    add(outbox, "bank")
+    add(outbox, "mail", on_dead="continue")
+    assert [each.dispatch.on_dead for each in outbox._attached.values()] == ["block", "continue"]
+    with pytest.raises(ConfigurationError, match='on_dead is "block" or "continue", not \'skip\''):
+        add(outbox, "other", on_dead="skip")
 
 
 @pytest.mark.endure

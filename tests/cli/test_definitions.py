@@ -22,7 +22,7 @@ outbox.handlers("books.eu", guarantee="fenced")
 outbox.handlers("mail", guarantee="naked", allow_duplicates=True, rate="7/m", required=False, activation_timeout_s=5)
 outbox.handlers(
     "payments", guarantee="keyed", horizon=3600, concurrency=4, retry=Retry(max_attempts=3, backoff_s=2),
-    rate="30/s", burst=5, max_pending=1000, max_pending_bytes=1 << 20,
+    rate="30/s", burst=5, max_pending=1000, max_pending_bytes=1 << 20, on_dead="continue",
 )
 
 @outbox.effect(resource="books.eu")

@@ -20,7 +20,7 @@ from ...app import PATH, Session, UsageProblem, subcommand
 @subcommand(
     examples=(
         "fencepost definitions shop.effects:outbox --service http://127.0.0.1:7300",
-        "fencepost definitions shop.effects:outbox --service https://workers.internal --set shop.on_dead=block",
+        "fencepost definitions shop.effects:outbox --service https://workers.internal --set shop.concurrency=4",
     ),
     help="Print the TOML that nodes need to execute an Outbox through workers: its sources, resources, effects, "
     "retries, follow-ups and deliveries. With --out, write the file that node.definitions names. "
