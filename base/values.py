@@ -96,6 +96,14 @@ def parse(data: bytes | str, *, unique_keys: bool = False) -> Any:
     return value
 
 
+def is_json(text: str) -> bool:
+    try:
+        parse(text)
+    except InvalidValue:
+        return False
+    return True
+
+
 def check_limits(data: bytes) -> None:
     """Raise :class:`InvalidValue` for a JSON object or array that is too deep or has a number out of range.
 

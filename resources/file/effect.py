@@ -14,7 +14,7 @@ from ...base.settings import setting
 from ...outbox.resource import Attempt
 from ..common.errors import unusable
 from ..common.shared_settings import STEPS
-from ..common.templates.escaping import document, file_name
+from ..common.templates.escaping import Document, file_name
 from ..common.templates.template import NotBindable, Template, Values, field_kinds
 from .calls import Calls
 
@@ -48,9 +48,7 @@ class Step:
                 raise ValueError(f"it is not one of {', '.join(OPERATIONS)} with a path and a content: {shown!r}")
             self.appends = words[0] == "append"
             self._path = Template(words[1], file_name)
-            self._content = Template(
-                words[2] if len(words) == 3 else "{payload}", document(os.path.splitext(words[1])[1])
-            )
+            self._content = Document(words[2] if len(words) == 3 else "{payload}", os.path.splitext(words[1])[1])
             if words[1].startswith("/") or ".." in words[1].split("/"):
                 raise ValueError(f"{words[1]!r} leads out of the folder")
         except ValueError as error:

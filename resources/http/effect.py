@@ -10,7 +10,7 @@ from ...base.settings import TEXT, Kind, choice, setting
 from ...outbox.resource import Attempt
 from ..common.errors import unusable
 from ..common.http.client import charset_of
-from ..common.templates.escaping import document, url
+from ..common.templates.escaping import Document, url
 from ..common.templates.template import NotBindable, Template, Values, field_kinds
 from .form import FormTemplate, is_form
 from .headers import HEADERS, as_sent
@@ -66,7 +66,7 @@ class RequestTemplate:
                 raise ValueError(f"method {self.method!r} is not one of {', '.join(METHODS)}")
             self._path = _PathTemplate(definition.path)
             self.query = _PathTemplate(definition.query) if definition.query else None
-            self._body = FormTemplate(body, charset) if form else Template(body, document(content_type))
+            self._body = FormTemplate(body, charset) if form else Document(body, content_type)
             self._is_payload = body == "{payload}" and not form
             self._headers = [(name, Template(value)) for name, value in definition.headers]
         except ValueError as error:

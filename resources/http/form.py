@@ -2,13 +2,12 @@
 
 import re
 from collections.abc import Iterator
-from functools import partial
 from typing import Any
 from urllib.parse import quote, unquote
 
-from ...base.values import InvalidValue, encode, parse
-from ..common.templates.escaping import document
-from ..common.templates.template import Escape, Slot, Template, Values
+from ...base.values import encode, is_json, parse
+from ..common.templates.escaping import Document
+from ..common.templates.template import Escape, Slot, Values
 
 FORM = "application/x-www-form-urlencoded"
 _OMITTED = "\0omitted\0"
@@ -19,12 +18,30 @@ def is_form(content_type: str) -> bool:
     return content_type.partition(";")[0].strip().lower() == FORM
 
 
-class FormTemplate(Template):
+class FormTemplate(Document):
     """Leaves out a form field whose value is null, and encodes an object that stands where form fields belong."""
 
     def __init__(self, text: str, charset: str) -> None:
-        super().__init__(text, partial(_syntax, charset))
-        self._is_payload = text == "{payload}"
+        self._charset, self._is_payload = charset, text == "{payload}"
+        super().__init__(text, FORM)
+
+    def _escape_at(self, slot: Slot) -> Escape:
+        escape = super()._escape_at(slot) or (lambda text, _: text)
+
+        def form_fields(text: str, value: Any) -> str:
+            decoded = parse(text) if slot.name == "payload" and not slot.as_json and is_json(text) else value
+            if isinstance(decoded, dict):
+                return _recoded("&".join(_fields("", decoded)), self._charset) or _OMITTED
+            return escape(text, value)
+
+        if _in_field(slot).is_alone:
+            return form_fields
+        return lambda text, value: _recoded(escape(text, value), self._charset)
+
+    def _null_at(self, slot: Slot) -> str | None:
+        field = _in_field(slot)
+        value = field._replace(before=field.before.split("=", 1)[-1])
+        return _OMITTED if value.is_alone else super()._null_at(value)
 
     def bytes(self, values: Values) -> bytes:
         if self._is_payload and not _is_utf8(values.payload):
@@ -47,32 +64,9 @@ def _recoded(escaped: str, charset: str) -> str:
         return escaped
 
 
-def _syntax(charset: str, slot: Slot) -> Escape:
-    escape = document(FORM)(slot) or (lambda text, _: text)
-    # The template's text around the slot, within its form field.
-    before, after = slot.before.rpartition("&")[2], slot.after.partition("&")[0]
-    _, equals, value_start = before.partition("=")
-    # In a form field that holds JSON, or a body that is JSON, null keeps its meaning.
-    in_json = (value_start if equals else before).lstrip()[:1] + after.rstrip()[-1:] in ("{}", "[]")
-
-    def form_fields(text: str, value: Any) -> str:
-        if slot.name == "payload" and not slot.as_json:
-            try:
-                decoded = parse(text)
-            except InvalidValue:
-                return escape(text, value)
-        else:
-            decoded = value
-        if isinstance(decoded, dict | None):
-            return _recoded("&".join(_fields("", decoded)), charset) or _OMITTED
-        return escape(text, value)
-
-    def form_value(text: str, value: Any) -> str:
-        if value is not None or in_json:
-            return _recoded(escape(text, value), charset)
-        return _OMITTED if equals and not (value_start or after) else ""
-
-    return form_value if before or after else form_fields
+def _in_field(slot: Slot) -> Slot:
+    """The slot with only the text of its own form field around it."""
+    return slot._replace(before=slot.before.rpartition("&")[2], after=slot.after.partition("&")[0])
 
 
 def _fields(name: str, value: Any) -> Iterator[str]:

@@ -9,7 +9,7 @@ from urllib.parse import quote
 from ...base.errors import ConfigurationError
 from ...base.field_kinds import FieldKinds
 from ...outbox.resource import Attempt
-from ..common.templates.escaping import document
+from ..common.templates.escaping import Document
 from ..common.templates.template import NotBindable, Template, Values, field_kinds
 
 SUBJECT_BYTES_MAX = 2048
@@ -24,7 +24,7 @@ class MessageTemplate:
     def __init__(self, resource: str, effect: str, subject: str, body: str, content_type: str) -> None:
         try:
             self._subject = Template(subject, lambda _slot: _escape)
-            self._body = Template(body or "{payload}", document(content_type))
+            self._body = Document(body or "{payload}", content_type)
             self.pattern = _pattern(subject)
         except ValueError as error:
             raise ConfigurationError(f"resource {resource!r}, effect {effect!r}: {error}") from None
@@ -59,9 +59,7 @@ def _pattern(subject: str) -> str:
     return ".".join("*" if "{}" in token else token for token in tokens)
 
 
-def _escape(text: str, value: Any) -> str:
-    if value is None:
-        raise ValueError("is null, which cannot be part of a subject")
+def _escape(text: str, _: Any) -> str:
     return re.sub(f"[%{_RESERVED}]", lambda found: "".join(f"%{byte:02X}" for byte in found[0].encode()), text)
 
 

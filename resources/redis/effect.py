@@ -14,9 +14,8 @@ from ...outbox.state.codec import OMITTED_RESULT
 from ..common.errors import unusable
 from ..common.outcomes import RESULT_BYTES_MAX
 from ..common.shared_settings import word_lists
-from ..common.templates import template as payload_template
-from ..common.templates.escaping import document
-from ..common.templates.template import Escape, NotBindable, Slot, Values, field_kinds
+from ..common.templates.escaping import Document
+from ..common.templates.template import NotBindable, Values, field_kinds
 from .numbers import check_finite
 from .script import KEY_PREFIX, READS, undo_commands, unpack
 
@@ -62,7 +61,7 @@ class Template:
         self.undo_commands = {needed for words in commands[:-1] for needed in undo_commands(words[0].upper())}
         """The Redis commands that the server must allow, so that a failed effect can be rolled back."""
 
-    def _parse(self, words: Sequence[str]) -> list[payload_template.Template]:
+    def _parse(self, words: Sequence[str]) -> list[Document]:
         shown = " ".join(words)
         name = words[0].upper() if words else ""
         if name not in COMMANDS:
@@ -70,7 +69,7 @@ class Template:
         if len(words) < 2 or (name in _ONE_KEY_ONLY and len(words) != 2):
             raise self._error(f"{name} takes one key here: {shown!r}")
         try:
-            return [payload_template.Template(word, _argument) for word in (name, *words[1:])]
+            return [Document(word) for word in (name, *words[1:])]
         except ValueError as error:
             raise self._error(f"{shown!r}: {error}") from error
 
@@ -95,17 +94,6 @@ class Template:
             if command[1].startswith(KEY_PREFIX):
                 raise NotBindable(f"the key {command[1].decode(errors='replace')!r} is one of fencepost's own")
         return filled
-
-
-def _argument(slot: Slot) -> Escape | None:
-    """Choose the escaping for a field in a Redis argument. Only an argument that is written as JSON needs any."""
-    return document()(slot) or (None if slot.name == "payload" else _not_null)
-
-
-def _not_null(text: str, value: Any) -> str:
-    if value is None:
-        raise ValueError("is null, which Redis cannot store")
-    return text
 
 
 def result_json(packed: bytes) -> bytes:

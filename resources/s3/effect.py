@@ -14,7 +14,7 @@ from ...base.values import encode, parse
 from ...outbox.resource import Attempt
 from ..common.errors import unusable
 from ..common.shared_settings import STEPS
-from ..common.templates.escaping import document
+from ..common.templates.escaping import Document
 from ..common.templates.template import NotBindable, Template, Values, field_kinds
 
 
@@ -43,7 +43,7 @@ class Step:
             if self._operation not in _ACTIONS or len(words) != (2 if self._operation == "delete" else 3):
                 raise ValueError(f"{' '.join(words)!r} is not one of {', '.join(_ACTIONS)} with a key and a value")
             self._key = Template(words[1])
-            self._value = Template(words[2], document()) if len(words) == 3 else None
+            self._value = Document(words[2]) if len(words) == 3 else None
         except ValueError as error:
             raise unusable(resource, effect, "steps are", error) from error
 

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from fencepost.resources.common.templates.template import NotBindable, Values
+from fencepost.resources.common.templates.template import NotBindable, Template, Values
 from fencepost.resources.file.effect import Step
 from fencepost.resources.http.effect import HttpEffect, RequestTemplate
 from fencepost.resources.nats.message import MessageTemplate
@@ -116,7 +116,6 @@ def test_a_body_is_encoded_in_its_declared_charset():
         ("", {"path": "/c/{v}{v}"}, "segment 2"),
         (".", {"path": "/c/{v}"}, "segment 2"),
         ("..", {"path": "/c/{v}"}, "segment 2"),
-        (None, {"path": "/c/{v}"}, "'v' is null"),
         ({"a": 1}, {"path": "/c/{v.b}"}, "no 'v.b'.*it has v.a"),
         ("\0", {"body": "<a>{v}</a>", "kind": "text/xml"}, "'v' contains U.0000"),
         ("a,b", {"body": "1,x{v}", "kind": "text/csv"}, "'v' needs quoting"),
@@ -128,6 +127,63 @@ def test_a_body_is_encoded_in_its_declared_charset():
 def test_a_value_that_cannot_be_escaped_is_named_in_the_error(value, place, says):
     with pytest.raises(NotBindable, match=says):
         bind({"v": value}, **place)
+
+
+TEXT_PLACES = {
+    "path": lambda field, attempt: RequestTemplate("r", "e", HttpEffect(f"/c/{field}")).bind(attempt),
+    "query": lambda field, attempt: RequestTemplate("r", "e", HttpEffect(f"/c?a={field}")).bind(attempt),
+    "header": lambda field, attempt: RequestTemplate("r", "e", HttpEffect(headers=(("A", field),))).bind(attempt),
+    "file name": lambda field, attempt: Step("r", "e", ["write", field, "x"]).bind(Values(attempt)),
+    "line": lambda field, attempt: Step("r", "e", ["append", "a.log", f"[{field}] paid"]).bind(Values(attempt)),
+    "csv": lambda field, attempt: Step("r", "e", ["append", "a.csv", f"1,{field},2"]).bind(Values(attempt)),
+    "xml": lambda field, attempt: Step("r", "e", ["write", "a.xml", f"<a>{field}</a>"]).bind(Values(attempt)),
+    "subject": lambda field, attempt: MessageTemplate("r", "e", f"s.{field.replace(':raw', '')}", "", JSON).bind(
+        attempt
+    ),
+    "redis key": lambda field, attempt: RedisTemplate("r", "e", [["INCR", f"a:{field}"]]).bind(attempt),
+    "s3 key": lambda field, attempt: S3Step("r", "e", ["delete", field]).bind(Values(attempt)),
+    "plugin": lambda field, attempt: Template(field).fill(Values(attempt)),
+}
+
+
+@pytest.mark.parametrize("place", TEXT_PLACES)
+@pytest.mark.parametrize("field", ["{v}", "{v:raw}", "{a.v}", "{payload}"])
+def test_null_is_refused_where_it_would_become_text(place, field):
+    def attempt(value):
+        return attempt_of(json.dumps(value).encode() if field == "{payload}" else {"v": value, "a": {"v": value}})
+
+    TEXT_PLACES[place](field, attempt(7))
+    with pytest.raises(NotBindable, match="is null"):
+        TEXT_PLACES[place](field, attempt(None))
+
+
+@pytest.mark.parametrize("resource", TEMPLATES)
+@pytest.mark.parametrize(
+    "text",
+    ['{{"a": "{v}"}}', '{{"a": "x,{v},y"}}', '{{"{v}": 1}}', '{{"a": "{v:raw}"}}', '{{"a": -{v}}}', "to {v}", "{v}x"],
+)
+def test_null_is_refused_in_the_text_of_any_document(resource, text):
+    with pytest.raises(NotBindable, match="'v' is null"):
+        TEMPLATES[resource](text, attempt_of({"v": None}))
+
+
+@pytest.mark.parametrize("resource", TEMPLATES)
+def test_null_stays_a_json_value(resource):
+    text = '{{"a": {v}, "b": [{v:raw}, {v:json}], "c": {payload}, "d": "{word}"}}'
+    payload = {"v": None, "word": "null"}
+    sent = TEMPLATES[resource](text, attempt_of(payload))
+    assert json.loads(sent) == {"a": None, "b": [None, None], "c": payload, "d": "null"}
+
+
+def test_a_whole_document_can_be_null_if_it_is_json():
+    for resource in ("http", "nats", "file"):
+        assert TEMPLATES[resource]("{v}", attempt_of({"v": None})) == b"null"
+    assert TEMPLATES["s3"]("{v}", attempt_of({"v": None})) is None
+    assert TEMPLATES["redis"]("{payload}", attempt_of(b"null")) == b"null"
+    with pytest.raises(NotBindable, match="'v' is null"):
+        TEMPLATES["redis"]("{v}", attempt_of({"v": None}))
+    with pytest.raises(NotBindable, match="'v' is null"):
+        bind({"v": None}, body="{v}", kind="text/plain")
 
 
 def test_an_empty_value_is_allowed_in_part_of_a_path_segment_or_in_the_query_string():
@@ -185,7 +241,8 @@ def test_a_redis_score_from_a_payload_is_a_plain_number(words, text):
         ("{payload}&k=1", {"a": 1}, "a=1&k=1"),
         ("k=1&{more}&{none}", {"more": {"a": [True]}, "none": None}, "k=1&a[0]=true"),
         ("a={v}&b=1&c[d]={v}&e=", {"v": None}, "b=1&e="),
-        ("a=x{v}&b={v}x&c=[1] {v}", {"v": None}, "a=x&b=x&c=[1] "),
+        ("a={v:raw}&b=1", {"v": None}, "b=1"),
+        ("", b"null", ""),
         ("a={v}", {"v": "null"}, "a=null"),
         ("a={v}", {"v": "\0omitted\0"}, "a=%00omitted%00"),
         ('a={v:json}&b={{"c":{v}}}&d=[{v}]', {"v": None}, 'a=null&b={"c":null}&d=[null]'),

@@ -6,24 +6,30 @@ from collections.abc import Callable
 from typing import Any
 from urllib.parse import quote
 
-from ....base.values import InvalidValue, encode, parse, shown
-from .template import Escape, Slot, Syntax
+from ....base.values import encode, is_json, shown
+from .template import Escape, Slot, Syntax, Template
 
-_JSON_START = re.compile(r'\s*(?:[{\[]\s*)+"')
-_JSON_STRING = re.compile(r'"(?:[^"\\]|\\.)*"')
 _NOT_FINITE = re.compile(r"[+-]?(nan|inf|infinity)", re.IGNORECASE)
 _NOT_XML = re.compile("[\x00-\x08\x0b\x0c\x0e-\x1f\ufffe\uffff]")
 
 
-def document(kind: str = "") -> Syntax:
-    """The escaping for content of the media type or file extension ``kind``.
+class Document(Template):
+    """Content of the media type or file extension ``kind``.
 
     If ``kind`` is unknown, a template that starts like JSON is escaped as JSON.
     """
-    name = re.split(r"[/+.-]", kind.partition(";")[0].strip().lower())[-1]
-    syntax = _DOCUMENTS.get(name, _untyped)
-    # A field with nothing around it is the whole document.
-    return lambda slot: _unless_enveloped(syntax, slot) if (slot.before + slot.after).strip() else None
+
+    def __init__(self, text: str, kind: str = "") -> None:
+        self._syntax = _DOCUMENTS.get(re.split(r"[/+.-]", kind.partition(";")[0].strip().lower())[-1], _untyped)
+        super().__init__(text, self._escape_at)
+
+    def _escape_at(self, slot: Slot) -> Escape | None:
+        # A field with nothing around it is the whole document.
+        return None if slot.is_alone else _unless_enveloped(self._syntax, slot)
+
+    def _null_at(self, slot: Slot) -> str | None:
+        is_whole_json = slot.is_alone and (self._syntax is _json or slot.name == "payload")
+        return "null" if is_whole_json else super()._null_at(slot)
 
 
 def _unless_enveloped(syntax: Syntax, slot: Slot) -> Escape | None:
@@ -38,7 +44,7 @@ def _unless_enveloped(syntax: Syntax, slot: Slot) -> Escape | None:
     before, content = _ENVELOPES[syntax]
     if not re.search(before, slot.before):
         return escape
-    return lambda text, value: text if re.match(content, text) and not _is_json(text) else escape(text, value)
+    return lambda text, value: text if re.match(content, text) and not is_json(text) else escape(text, value)
 
 
 def url(slot: Slot) -> Escape:
@@ -46,13 +52,7 @@ def url(slot: Slot) -> Escape:
     if "?" in slot.before:
         return _percent
     named = _name(slot)
-
-    def escape(text: str, value: Any) -> str:
-        if value is None:
-            raise ValueError("is null, which cannot be part of a path")
-        return _percent(named(text), value)
-
-    return escape
+    return lambda text, value: _percent(named(text), value)
 
 
 def file_name(slot: Slot) -> Escape:
@@ -90,21 +90,21 @@ def _form(slot: Slot) -> Escape:
 
 
 def _untyped(slot: Slot) -> Escape | None:
-    return _json(slot) if _JSON_START.match(slot.before) else None
+    return _json(slot) if slot.begins_like_json else None
 
 
 def _json(slot: Slot) -> Escape | None:
     # Do not escape a template that does not look like JSON. It may be plain text that is sent with the default content
     # type, application/json.
-    if not (_JSON_START.match(slot.before) or _is_json(f"{slot.before}1{slot.after}")):
+    if not slot.is_in_json:
         return None
-    if '"' in _JSON_STRING.sub("", slot.before):
+    if slot.is_quoted:
         return lambda text, _: encode(text).decode()[1:-1]
-    if not (slot.before.rstrip().endswith((":", ",", "[")) and slot.after.lstrip().startswith((",", "]", "}"))):
+    if not slot.is_json_member:
         return _json_fragment
 
     def escape(text: str, value: Any) -> str:
-        if isinstance(value, str | bytes) and not _is_json(text):
+        if isinstance(value, str | bytes) and not is_json(text):
             return encode(text).decode()
         if isinstance(value, str):
             # Either guess would change some requests: one template means "12345" as a number, and another as a code.
@@ -120,17 +120,9 @@ def _json(slot: Slot) -> Escape | None:
 def _json_fragment(text: str, value: Any) -> str:
     if isinstance(value, str) and _NOT_FINITE.fullmatch(text):
         raise ValueError(f"is the text {shown(value)}, which without quotes could be read as a number")
-    if isinstance(value, str) and not (re.fullmatch(r"[\w.+-]*", text) or _is_json(text)):
+    if isinstance(value, str) and not (re.fullmatch(r"[\w.+-]*", text) or is_json(text)):
         raise ValueError("would change the structure of the JSON around it; add :raw to the field if that is intended")
     return text
-
-
-def _is_json(text: str) -> bool:
-    try:
-        parse(text)
-    except InvalidValue:
-        return False
-    return True
 
 
 def _xml(slot: Slot) -> Escape:

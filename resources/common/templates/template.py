@@ -9,7 +9,7 @@ from string import Formatter
 from typing import Any, NamedTuple, cast
 
 from ....base.field_kinds import FieldKind, FieldKinds, kinds_of
-from ....base.values import InvalidValue, NotJson, encode, parse, shown
+from ....base.values import InvalidValue, NotJson, encode, is_json, parse, shown
 from ....outbox.resource import Attempt
 
 _NAME = re.compile(r"[\w@$][\w@$.-]*")
@@ -20,6 +20,8 @@ _NUMBERS = {
 """For ``{name:number}`` and ``{name:integer}``: the pattern that a value must match, and its description for errors."""
 _MIDNIGHT = re.compile(r"[T ]00:00:00\Z")
 """Many programs export a date with this time."""
+_JSON_START = re.compile(r'\s*(?:[{\[]\s*)+"')
+_JSON_STRING = re.compile(r'"(?:[^"\\]|\\.)*"')
 _FORMS = ("", "json", "raw", "date", *_NUMBERS)
 
 
@@ -81,6 +83,28 @@ class Slot(NamedTuple):
     after: str
     as_json: bool
 
+    @property
+    def is_alone(self) -> bool:
+        return not (self.before + self.after).strip()
+
+    @property
+    def begins_like_json(self) -> bool:
+        return bool(_JSON_START.match(self.before))
+
+    @property
+    def is_in_json(self) -> bool:
+        return self.begins_like_json or is_json(f"{self.before}1{self.after}")
+
+    @property
+    def is_quoted(self) -> bool:
+        return '"' in _JSON_STRING.sub("", self.before)
+
+    @property
+    def is_json_member(self) -> bool:
+        """Whether the field is a whole value in a JSON object or array."""
+        is_whole = self.before.rstrip().endswith((":", ",", "[")) and self.after.lstrip().startswith((",", "]", "}"))
+        return is_whole and self.is_in_json and not self.is_quoted
+
 
 Escape = Callable[[str, Any], str]
 """Escapes one value, or raises ValueError to refuse it.
@@ -96,6 +120,7 @@ Syntax = Callable[[Slot], Escape | None]
 class Template:
     """``{name}`` is escaped as ``syntax`` requires, ``{name:json}`` is encoded as JSON first, and ``{name:raw}`` is
     not escaped. ``{name:number}``, ``{name:integer}`` and ``{name:date}`` refuse a value of any other form.
+    Null is refused, except in ``{name:json}`` and as a whole value inside JSON.
 
     Raises ValueError for a template that can never be filled."""
 
@@ -118,9 +143,14 @@ class Template:
                 written = name + (f":{form}" if form else "")
                 raise ValueError(f"{{{written}}} is not a field name (double a brace to make it literal)")
             slot = Slot(name, outline[:offset], outline[offset + 1 :], form == "json")
-            self._parts.append(_Field(name, form, syntax(slot) if syntax and form != "raw" else None))
+            escape = syntax(slot) if syntax and form != "raw" else None
+            self._parts.append(_Field(name, form, escape, self._null_at(slot)))
             self._uses.append((name, _kind(form, slot)))
             offset += 1
+
+    def _null_at(self, slot: Slot) -> str | None:
+        """What null is written as, if it has a meaning in this place. Anywhere else it would pass for a text."""
+        return "null" if slot.is_json_member else None
 
     def bytes(self, values: Values) -> bytes:
         """Fill in the template and return bytes. Raises :class:`NotBindable` if the payload does not fit."""
@@ -149,7 +179,7 @@ def _kind(form: str, slot: Slot) -> FieldKind:
     """Only JSON marks a value as text. Elsewhere, as in a form or in XML, the receiver may read it as a number."""
     if form in ("date", *_NUMBERS):
         return cast("FieldKind", form)
-    is_in_string = slot.before.lstrip().startswith(("{", "[")) and slot.before.replace('\\"', "").count('"') % 2
+    is_in_string = slot.before.lstrip().startswith(("{", "[")) and slot.is_quoted
     return "text" if form == "json" or is_in_string else "unknown"
 
 
@@ -157,6 +187,7 @@ class _Field(NamedTuple):
     name: str
     form: str
     escape: Escape | None
+    null: str | None
 
     def render(self, values: Values) -> bytes:
         value: Any
@@ -167,11 +198,14 @@ class _Field(NamedTuple):
             data = value.encode()
         elif self.form == "json":
             value = data = encode(values.value(self.name))
-        elif self.name == "payload":
+        elif self.name == "payload" and values.payload.strip() != b"null":
             value = data = values.payload
-        else:
-            value = values.value(self.name)
+        elif (value := values.value(self.name)) is not None:
             data = value.encode() if isinstance(value, str) else encode(value)
+        elif self.null is not None:
+            return self.null.encode()
+        else:
+            raise NotBindable(f"{self.name!r} is null, and the effect needs a text; {{{self.name}:json}} sends JSON")
         try:
             return data if self.escape is None else self.escape(_decode(data), value).encode()
         except ValueError as error:
