@@ -2,7 +2,6 @@
 
 from typing import Any
 
-from ...base.levels import FORGOTTEN_IDS_LEVEL
 from ...base.units import SECOND
 from ...outbox.requests import Answer, Wait
 from ...outbox.state.codec import Command, Retention
@@ -19,7 +18,7 @@ def resubmit_forgotten(stage: Stage) -> None:
     """The operator shortens the retention. The nodes restart after they have forgotten, so the ids come from disk."""
     world, ledger = stage.world, stage.properties.ledger
     machine = world.elect().machine
-    if machine.level < FORGOTTEN_IDS_LEVEL or machine.losses.changed_ns:
+    if machine.losses.changed_ns:
         return  # After a loss, the cluster forgets nothing for ten minutes.
     finished = {each.operation_id for each in machine.commands.values() if each.state in FINAL}
     commands = [each for index, each in ledger.commands.items() if ledger.first_index[each.operation_id] == index]

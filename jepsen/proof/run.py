@@ -13,7 +13,6 @@ from ..sim.streams import stream
 from ..sim.users.load import Load, LoadSettings
 from .changes import propose_changes
 from .disaster import Disaster
-from .early_expiry import EarlyExpiry
 from .faults import KINDS
 from .faults.features import stall
 from .faults.operators import ask_about_commands
@@ -94,9 +93,6 @@ class Run:
                     self._run_phases()
             except Exception as error:
                 failure = failure_of(error, self.world.now_ns)
-        if failure is not None and failure.about == EarlyExpiry.name:
-            self.stage.happened[EarlyExpiry.name] += 1
-            failure = None
         return self.result(failure, time.process_time() - began)
 
     def _run_phases(self) -> None:

@@ -21,7 +21,6 @@ from ..sim.users.clients import Client
 from ..sim.users.pipelining import PipeliningClient
 from .contenders import Contenders
 from .damage import clear_faults, rot_somewhere
-from .early_expiry import EarlyExpiry
 from .fault_checks import FaultChecks
 from .operator import Operator
 from .recovering import delete_executed_rows, set_clocks, shown_lead_ns, to_resubmit
@@ -75,7 +74,6 @@ class Stage:
             self.properties.add(HonestHealth(self.properties.ledger))
             self.properties.add(StallsAreReported(self.properties.ledger))
             self.properties.add(NoFalseAlarm(self.properties.ledger))
-            self.properties.add(EarlyExpiry(self.properties.ledger))
         world.hooks.add(self.fault_checks)
         self.subscribers: Subscribers = previous.subscribers if previous else Subscribers(world)
         self.disaster: Disaster | None = None

@@ -6,7 +6,7 @@ from ...outbox.state.state import FollowUp
 class Reports:
     """Remembers the follow-ups of all incarnations.
 
-    Below feature level 8, a restore gives a follow-up a new id, and it may inherit the ending of its predecessor.
+    If a restore gives a follow-up a new id, it may inherit the ending of its predecessor.
     """
 
     def __init__(self) -> None:

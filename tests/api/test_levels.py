@@ -109,7 +109,7 @@ def test_node_older_than_the_previous_release_is_refused_and_stops_nobody(announ
         old = world.start("n3")
         world.advance(2)
         assert (old.raft.current_term, old.raft.log.last_index) == (0, 0)
-        assert "runs a release before 0.8.0" in world.reply(leader, "status")["peers"]["n3"]["last_error"]
+        assert "runs a release before 0.9.0" in world.reply(leader, "status")["peers"]["n3"]["last_error"]
         assert not any(node.loop.failed.done() for node in world.up())
 
 
@@ -118,7 +118,7 @@ def test_client_refuses_a_node_older_than_the_previous_release():
     check_welcome_to_client("c", welcome)
     with pytest.raises(HandshakeRefused, match="node n1 runs a release before") as refused:
         check_welcome_to_client("c", structs.replace(welcome, supported_level=FLOOR_LEVEL - 1))
-    assert "upgrade every node to 0.8.0 first" in refused.value.next_step
+    assert "upgrade every node to 0.9.0 first" in refused.value.next_step
 
 
 @pytest.mark.requirement(109)

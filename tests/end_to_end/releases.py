@@ -29,9 +29,8 @@ def install(tmp_path):
 
 
 def as_previous(installed, program):
-    """The command line ``program``, run with the previous release, which has its test cluster in another package."""
-    parts = (part.replace("fencepost.testing.cluster", "fencepost.jepsen.cluster") for part in program)
-    return ("env", f"PYTHONPATH={installed}", *parts)
+    """The command line ``program``, run with the previous release."""
+    return ("env", f"PYTHONPATH={installed}", *program)
 
 
 async def lead(cluster, node):

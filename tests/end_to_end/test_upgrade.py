@@ -28,7 +28,7 @@ CLIENT = """
 import asyncio, itertools, os, select, sys
 import fencepost
 
-async def submit(client, holder=None):
+async def submit(client, holder):
     for batch in itertools.count():
         if select.select([sys.stdin], [], [], 0.02)[0]:
             return
@@ -36,15 +36,11 @@ async def submit(client, holder=None):
         commands = [fencepost.Command(each, "ledger", "credit", each[-1], b'{"cents":1}') for each in ids]
         answers = await asyncio.gather(*map(client.submit, commands))
         assert {answer.state for answer in answers} == {"succeeded"}, answers
-        if holder:
-            await holder.save(b"%d" % batch)  # Raises if the lease was lost.
+        await holder.save(b"%d" % batch)  # Raises if the lease was lost.
         print(*ids, flush=True)
 
 async def main(version, *endpoints):
     assert fencepost.__version__ == version, fencepost.__version__
-    if not os.environ["TOKEN"]:
-        async with fencepost.Client(endpoints, timeout_s=120) as client:
-            return await submit(client)
     credentials = fencepost.Credentials(ca="tls/ca.crt", token=os.environ["TOKEN"])
     async with fencepost.Client(endpoints, timeout_s=120, credentials=credentials) as client:
         async with client.lead("job", ttl_s=60) as holder:
@@ -145,11 +141,11 @@ async def upgrade(cluster, level, old, new):
 
 
 @pytest.mark.requirement(107, 109, 133)
-@pytest.mark.parametrize("level", [FLOOR_LEVEL, 2, 1])
+@pytest.mark.parametrize("level", [FLOOR_LEVEL, FLOOR_LEVEL - 1])
 async def test_rolling_upgrade_can_be_reverted_until_the_level_is_raised(make_cluster, tmp_path, level):
     """A level below the floor is that of a cluster that never ran ``cluster upgrade``.
 
-    From level 2 on, the client also uses TLS and an access token, and holds one lease throughout.
+    The client uses TLS and an access token, and holds one lease throughout.
     """
     installed = await asyncio.to_thread(install, tmp_path)
     new = node_command()
@@ -159,14 +155,12 @@ async def test_rolling_upgrade_can_be_reverted_until_the_level_is_raised(make_cl
         command=old,
         commands={"n2": as_previous(installed, node_command(CAMPAIGNS_FIRST))},
         initial_level=level,
-        tls=level > 1,
+        tls=True,
         definitions=STEADY + SNAPSHOTS + LEDGER,
     )
     cluster.start()
     assert (await cluster.all_ready(within_s=60))["feature_level"] == level
-    token = ""
-    if level > 1:
-        token = json.loads(await command(cluster, "token create shop --role submit --role scope -o json"))["token"]
+    token = json.loads(await command(cluster, "token create shop --role submit --role scope -o json"))["token"]
     client = await start_process_async(
         (sys.executable, "-P", "-c", CLIENT, PREVIOUS_VERSION, *cluster.endpoints.values()),
         cwd=cluster.folder,

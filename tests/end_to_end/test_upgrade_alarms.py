@@ -167,13 +167,12 @@ def init_source(cluster):
 
 
 @pytest.mark.parametrize(
-    ("kind", "level"), [*((kind, FLOOR_LEVEL) for kind in DEFINITIONS), ("server", 4), ("store", 6)]
+    ("kind", "level"), [*product(DEFINITIONS, [FLOOR_LEVEL]), *product(["server", "store", "log"], [FLOOR_LEVEL - 1])]
 )
 async def test_rolling_upgrade_under_load_raises_no_alarm(make_cluster, released, kind, level):
     """A server takes rows from a source, and has a follow-up for each. An embedding program has callers on every node,
-    and a machine in memory, a store that gets endings, a log, or an outbox with a source and follow-ups. Once the level
-    has risen, the log has streams, and the store uses a timer and the time in SQL, and applies on the leader. The
-    machines go back once.
+    and a machine in memory, a store that gets endings, a log, or an outbox with a source and follow-ups. After the
+    upgrade, the log uses streams, and the store a timer and the time in SQL. At the floor, the machines go back once.
     """
     new = node_command() if kind == "server" else (sys.executable, "-P", str(PROGRAM), kind, str(os.getpid()))
     old_cli, has_source = released(node_command()), kind in ("server", "outbox")

@@ -1,8 +1,8 @@
 """An embedding program that keeps its own cluster busy until SIGTERM. It runs on the previous release too.
 
 Its arguments are ``machine``, ``store``, ``log`` or ``outbox`` and, last, the node's file. It lists what was
-acknowledged. Once the file ``upgraded`` exists, a store uses what needs feature level 7, and a log uses streams. No
-program proposes once ``quiet`` exists.
+acknowledged. Once the file ``upgraded`` exists, a store uses a timer and the time in SQL, and a log uses streams.
+No program proposes once ``quiet`` exists.
 """
 
 import asyncio
@@ -21,11 +21,7 @@ from pathlib import Path
 import msgspec
 
 import fencepost
-
-try:
-    from fencepost.testing.cluster.local import end_with_parent
-except ModuleNotFoundError:  # The previous release has it in another package.
-    from fencepost.jepsen.cluster.local import end_with_parent
+from fencepost.testing.cluster.local import end_with_parent
 
 CONFIGURATION = Path(sys.argv[-1])
 ACKNOWLEDGED = CONFIGURATION.with_suffix(".acknowledged")

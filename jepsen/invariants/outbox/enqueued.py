@@ -10,7 +10,6 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from ....base.levels import LATE_CANCEL_LEVEL
 from ....base.units import MILLISECOND
 from ....outbox.state.codec import PLACE, Enqueued
 from ....outbox.state.command_state import CommandState
@@ -98,7 +97,7 @@ class ExactCommands(_Replaying):
                 name, here = waiting[0].id, (self.ledger.incarnation, entry.index)
                 is_old = made and self._placed.setdefault(name, here) < here and machine.forgotten_ids.get(name)
                 state = self._first_state(made)
-                if not _is_carried_out(waiting[0], known, made, state, machine.level, is_forgotten=bool(is_old)):
+                if not _is_carried_out(waiting[0], known, made, state, is_forgotten=bool(is_old)):
                     raise self.broken(f"entry {entry.index} makes {made} of {waiting[0]}; its id belonged to {known}")
             elif made:
                 raise self.broken(f"entry {entry.index} makes {made}, and takes nothing from the queue")
@@ -263,20 +262,12 @@ def _content(command: Enqueued | CommandRecord) -> tuple[str, str, str, bytes]:
 
 
 def _is_carried_out(
-    taken: Enqueued,
-    known: CommandRecord | None,
-    made: CommandRecord | None,
-    state: CommandState,
-    level: int,
-    *,
-    is_forgotten: bool,
+    taken: Enqueued, known: CommandRecord | None, made: CommandRecord | None, state: CommandState, *, is_forgotten: bool
 ) -> bool:
     """``known`` is the command that already had the id, and ``made`` is the new one, which has to be in ``state``."""
     if taken.cancels:
         return made is None and (known is None or known.state in TERMINAL or known.cancel_ns > 0)
-    is_late = (
-        known and known.cancel_ns and level >= LATE_CANCEL_LEVEL and not taken.id.startswith(("ending-", "timer-"))
-    )
+    is_late = known and known.cancel_ns and not taken.id.startswith(("ending-", "timer-"))
     if known and _content(known) == _content(taken) and not is_late:
         return made is None
     if made is None or (_content(made), made.not_before_ns) != (_content(taken), taken.not_before_ns):

@@ -7,7 +7,6 @@ machine, because all replicas share it.
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
-from ....base.levels import LATE_CANCEL_LEVEL
 from ....base.token import FencingToken
 from ....outbox.state.codec import (
     Abandon,
@@ -325,7 +324,7 @@ class OutboxRules(Property):
             if isinstance(made, Cancel) and current:
                 operation = replay.machine.commands.get(made.operation_id) or operation  # The archive gives copies.
                 then = self._cancelled(replay, entry, made, operation, was)
-                if replay.applier.cluster.level >= LATE_CANCEL_LEVEL and was.state in ("succeeded", "failed"):
+                if was.state in ("succeeded", "failed"):
                     then = was._replace(unwanted=True)
             elif isinstance(made, Discard) and was.state is CommandState.DEAD:
                 then = was._replace(state=CommandState.FAILED)

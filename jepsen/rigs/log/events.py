@@ -12,7 +12,7 @@ from typing import Literal
 
 from msgspec import DecodeError, Struct, json
 
-Result = Literal["appended", "conflict", "refused", "too early", "unknown"]
+Result = Literal["appended", "conflict", "refused", "unknown"]
 
 
 class _Event(Struct, tag=True, frozen=True):
@@ -120,12 +120,6 @@ class Truncated(_Event, frozen=True):
     first: int
 
 
-class Leveled(_Event, frozen=True):
-    """The cluster begins below the feature level of streams, or has been upgraded to it."""
-
-    has_streams: bool
-
-
 class BackingUp(_Event, frozen=True):
     """The backup is asked for."""
 
@@ -174,7 +168,6 @@ Event = (
     | Saved
     | Truncating
     | Truncated
-    | Leveled
     | BackingUp
     | Restored
     | Rewound

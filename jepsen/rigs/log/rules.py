@@ -16,7 +16,6 @@ from .events import (
     Failed,
     Gone,
     Got,
-    Leveled,
     Measured,
     ReadAll,
     Reading,
@@ -41,8 +40,6 @@ class _Append:
     """The highest offset that anybody knew before the first call."""
     began: int
     """The number of the first call's event."""
-    is_early: bool = False
-    """Whether the latest call may have come before the cluster had streams."""
     calls: int = 0
     answers: list[Answered] = field(default_factory=list)
 
@@ -83,7 +80,7 @@ class History:
         """The offset of each key. It is 0 if a restore has lost the record."""
         self._selections: dict[str, Selection] = {}
         self._versions: list[Told] = []
-        self._restore, self._has_streams = Restore(), True
+        self._restore = Restore()
         self._appends: dict[str, _Append] = {}
         self._readers: dict[str, _Reader] = {}
         self._handled: dict[str, set[int]] = defaultdict(set)
@@ -100,9 +97,9 @@ class History:
         match event:
             case Appending():
                 append = self._appends.setdefault(event.name, _Append(event, self.last, len(self.events)))
-                append.calls, append.is_early = append.calls + 1, not self._has_streams
+                append.calls += 1
             case Answered():
-                yield from self._answered(event)
+                self._answered(event)
             case Selecting():
                 lowest = self._cursors[event.cursor] + 1 if event.cursor else self._first
                 self._selections[event.reader] = Selection(event, self.last, lowest, self._first)
@@ -133,8 +130,6 @@ class History:
                     yield f"cursor {event.cursor} stands at {event.stands} after its confirmation"
             case Rewound():
                 self.counts[f"restored cursors that refuse a {_REFUSED_CALLS[event.call]}"] += 1
-            case Leveled():
-                self._has_streams = event.has_streams
             case BackingUp():
                 self._restore.begin_backup(Restored(event.user, self._first, self.last, dict(self._cursors)))
             case Restored():
@@ -173,14 +168,12 @@ class History:
         self._readers, self._selections, self._versions = {}, {}, []
         self.last, self._first, self._first_asked = event.last, event.first, event.first
 
-    def _answered(self, event: Answered) -> Iterator[str]:
+    def _answered(self, event: Answered) -> None:
         append = self._appends[event.name]
         append.answers.append(event)
         self.last = max(self.last, event.offset)
         self.counts[event.result] += 1
         call = append.call
-        if event.result == "too early" and not (append.is_early and (call.streams or call.versions)):
-            yield f"{call.name} was told that the feature level is too low, which is false"
         if event.stream:
             self.counts["conflicts in streams"] += 1
             self._versions.append(Told(call.name, event.stream, event.version, append.floor, len(self.events)))

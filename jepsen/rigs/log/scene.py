@@ -26,7 +26,7 @@ from ....testing.virtual.violation import Violation
 from ..store.runner import Outcome
 from .backups import restore
 from .rules import is_explained
-from .variants import begins_without_streams, variant_of
+from .variants import begins_at_the_floor, variant_of
 
 FAULTS = ("kill", "kill_all", "partition", "stall", "reset", "lose_state", "transfer")
 CLIENT = "client"
@@ -47,7 +47,7 @@ def played(seed: int, make: Callable[[str], Scene[Any]], so_far: Callable[[], li
     async def main(folder: str) -> Outcome:
         scenes.append(make(folder))
         async with scenes[0] as scene:
-            last = await scene.play(upgrades=begins_without_streams(seed))
+            last = await scene.play(upgrades=begins_at_the_floor(seed))
         return Outcome(f"{last} records", scene.violations() + errors, scene.counts)
 
     before = redirect(logged, "info")

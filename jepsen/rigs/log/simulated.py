@@ -13,7 +13,7 @@ from ....client.api import Client
 from ....embedded.log.log import Log
 from ..store.runner import Outcome
 from .backups import save_in_simulation
-from .events import BackingUp, Leveled
+from .events import BackingUp
 from .rules import History
 from .scene import CLIENT, FAULTS, WITHIN_S, Scene, played
 from .users import ROAMING, Users
@@ -42,7 +42,6 @@ class _Scene(Scene[bytes]):
 
     async def play(self, *, upgrades: bool) -> int:
         faults, backup = self._chance.sample(FAULTS, len(FAULTS)), self.folder / "backup"
-        self._history.add(Leveled(CLIENT, has_streams=not upgrades))
         async with self._used() as client:
             await self._inject(faults[:1])
             upgrade = asyncio.create_task(self._upgrade(client) if upgrades else asyncio.sleep(0))
@@ -81,10 +80,6 @@ class _Scene(Scene[bytes]):
                 await self._until(lambda: not self._history.behind(self.places, last))
             self._users.pop(CLIENT)[1].cancel()
             self._is_used = False
-
-    async def _upgrade(self, client: Client) -> None:
-        await super()._upgrade(client)
-        self._history.add(Leveled(CLIENT, has_streams=True))
 
     async def start(self, *names: str) -> None:
         for name in names or self.names:

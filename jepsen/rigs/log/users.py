@@ -13,7 +13,6 @@ from typing import Any
 from fencepost import (
     Busy,
     LeadershipLost,
-    LevelTooLow,
     LogClient,
     LogRewound,
     NoEndpoint,
@@ -179,8 +178,6 @@ class Users:
                 answer = Answered(self._place, call.name, "conflict", 0, conflict.stream, conflict.last)
             else:
                 answer = Answered(self._place, call.name, "conflict", conflict.last)
-        except LevelTooLow:
-            answer = Answered(self._place, call.name, "too early")
         except _PASSING as error:
             answer = Answered(self._place, call.name, "refused" if isinstance(error, _REFUSED) else "unknown")
         else:

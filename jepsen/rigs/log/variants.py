@@ -7,13 +7,13 @@ from random import Random
 from typing import Any
 from unittest.mock import patch
 
-from ....base.levels import STREAMS_LEVEL
 from ....base.units import SECOND
 from ....embedded import node
 from ....embedded.log import ids, queries, streams
 from ....embedded.settings import configuration_of
 from ....machines.verdicts import scans
 from ....raft.core import id_index
+from ....raft.core.level import FLOOR_LEVEL
 from ....server.config.settings import NodeConfiguration
 
 _SMALL = (
@@ -31,7 +31,7 @@ _SMALL = (
 """Each threshold, the modules that have its name, and values that a short run reaches many times."""
 
 
-def begins_without_streams(seed: int) -> bool:
+def begins_at_the_floor(seed: int) -> bool:
     return seed % 3 == 0
 
 
@@ -44,12 +44,12 @@ def variant_of(seed: int) -> Iterator[None]:
             value = chance.choice(values)
             for module in modules:
                 stack.enter_context(patch.object(module, name, value))
-        if begins_without_streams(seed):
-            stack.enter_context(patch.object(node, "configuration_of", _without_streams))
+        if begins_at_the_floor(seed):
+            stack.enter_context(patch.object(node, "configuration_of", _at_the_floor))
         yield
 
 
-def _without_streams(settings: Any) -> NodeConfiguration:
+def _at_the_floor(settings: Any) -> NodeConfiguration:
     """Only a configuration file can set the initial level, and the simulator reads none."""
     usual = configuration_of(settings)
-    return replace(usual, cluster=replace(usual.cluster, initial_level=STREAMS_LEVEL - 1))
+    return replace(usual, cluster=replace(usual.cluster, initial_level=FLOOR_LEVEL))

@@ -2,7 +2,6 @@
 search for such a mutant tries first.
 """
 
-from ....base.levels import FORGOTTEN_IDS_LEVEL
 from ....raft.core.level import FLOOR_LEVEL
 from ...proof.plan import Parameters
 from ...proof.schedule import HORIZON_S, Focus
@@ -180,7 +179,7 @@ RARE = {
     "a cancel relies on the most recent activations": _answers("operator.many-claims", "ledger wide", queryable=0),
     "a lagging node answers that a command is dead": _answers("operator.lagging-node"),
     "a refusal hides an earlier unknown outcome": _answers("clients.late-retry", retention_s=2),
-    "a forgotten id is taken for new": _answers("clients.late-retry", level=FORGOTTEN_IDS_LEVEL),
+    "a forgotten id is taken for new": _answers("clients.late-retry"),
     "subscribers get repeated and refused proposals": _answers("clients.subscribers"),
     "proposals are not checked before the log": _answers("clients.garbage"),
     "a proposal of an unknown format in the log stops the node": Focus(hard_state="long-old-suffix"),

@@ -16,7 +16,6 @@ from fencepost.jepsen.rigs.log.events import (
     Gone,
     Got,
     Journal,
-    Leveled,
     Measured,
     ReadAll,
     Reading,
@@ -157,7 +156,6 @@ BROKEN = {
     "q got offset 1, which had been truncated": MIXED + truncated(2, 2) + selected(1, 3, 4, start=1),
     "its records begin at 3": MIXED + truncated(3, 3) + selected(start=1, last=Gone("n2", "q", 3)),
     "its records begin at 2": MIXED + truncated(3, 3) + selected(last=Gone("n2", "q", 2)),
-    "the feature level is too low": call("a", streams="x") + answer("a", "too early"),
     "the key '1-7' of offset 1": [*THREE, *read("a/0"), replace(got(2, "a/1"), key="1-7")],
     "and (7, 'a/0', 'new'": [*RESTORED, *read(), replace(got(1, "a/0"), key="new")],
     "the key '2-7' of a lost record": RESTORED + appended("c", 2) + read("c/0", start=2),
@@ -189,7 +187,6 @@ ALLOWED = {
     "a stream begins with what is left": MIXED + truncated(3, 3) + selected(3, 4) + measured(3),
     "a version is truncated": MIXED + truncated(3, 3) + selected(start=1, last=Gone("n2", "q", 2)),
     "a conflict is true": MIXED + call("b", x=2) + conflict("b", "x", 3),
-    "streams are too early": [Leveled("n1", False), *call("a", streams="x"), *answer("a", "too early")],
     "a lost append is repeated": RESTORED + appended("c", 2) + appended("b", 3) + appended("a", 1),
     "a lost version is won again": appended("a", 1, streams="x", x=0)
     + restored(0)

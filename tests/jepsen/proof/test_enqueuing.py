@@ -15,7 +15,7 @@ pytestmark = pytest.mark.slow
 
 @pytest.mark.parametrize("on_disk", [0, 1])
 def test_machine_gets_endings_under_crashes_and_the_run_repeats_exactly(on_disk: int) -> None:
-    settings = {"enqueues": 1, "on_disk": on_disk, "level": 8, "snapshot_entries": 8, "think_ms": 3000}
+    settings = {"enqueues": 1, "on_disk": on_disk, "level": 9, "snapshot_entries": 8, "think_ms": 3000}
     plan = plan_of(3, SHORT, focus=Focus("machine.crash", settings, faults=3))
     first, run = run_plan(plan)
     assert first.failure is None
@@ -53,7 +53,7 @@ def test_mark_of_a_restore_keeps_a_queued_cancellation_true() -> None:
 
 
 def test_endings_for_the_machine_do_not_keep_an_empty_log_from_being_accepted() -> None:
-    settings = {"enqueues": 1, "level": 8, "resources": "keyed", "think_ms": 3000}
+    settings = {"enqueues": 1, "level": 9, "resources": "keyed", "think_ms": 3000}
     plan = plan_of(3, SHORT, focus=Focus("cluster.wrong-disks", settings, faults=1))
     faults = tuple(each._replace(parameters={**each.parameters, "disks": "empty"}) for each in plan.faults)
     result = run_plan(plan._replace(faults=faults))[0]

@@ -1,7 +1,7 @@
 """Logs of every released feature level still lead to the same states.
 
-No leader writes below the floor any more, so these logs cannot be made again. They come from simulated runs with
-faults. Each is stored in parts, with the hash of the snapshot after each part, and its last part raises it to level 8.
+They were written by the source of their time, in simulated runs with faults, so never make them again. Each is stored
+in parts, with the hash of the snapshot after each part. The last part of a log below level 8 raises it to that level.
 """
 
 import lzma
@@ -13,6 +13,7 @@ import pytest
 from fencepost.jepsen.invariants.reference import Replay, state_hash
 from fencepost.jepsen.sim.application import Application
 from fencepost.raft.core.entry import Entry
+from fencepost.raft.core.level import FLOOR_LEVEL
 
 pytestmark = pytest.mark.slow
 
@@ -24,7 +25,7 @@ def reloaded(replay):
 
 
 @pytest.mark.parametrize("reloads", [False, True])
-@pytest.mark.parametrize("level", range(1, 9))
+@pytest.mark.parametrize("level", range(1, FLOOR_LEVEL + 1))
 def test_old_log_gives_its_recorded_snapshots_also_on_a_node_that_restarts_during_the_replay(level, reloads):
     stored = lzma.decompress(Path(__file__).with_name("logs").joinpath(f"level-{level}.xz").read_bytes())
     logs = msgspec.msgpack.decode(stored, type=list[list[tuple[list[Entry], bytes]]])
@@ -36,4 +37,4 @@ def test_old_log_gives_its_recorded_snapshots_also_on_a_node_that_restarts_durin
             assert state_hash(replay.applier) == expected, f"after entry {entries[-1].index}"
             levels.append(replay.machine.level)
             replay = reloaded(replay) if reloads else replay
-        assert levels[-2:] == [level, 8]
+        assert levels[-2:] == [level, max(level, 8)]

@@ -88,7 +88,7 @@ def test_cluster_continues_after_a_disaster(kind: str) -> None:
 
 def happened(nodes: int, *faults: tuple[str, dict]) -> set[str]:
     """Run these faults two seconds apart, and return the kinds that took effect."""
-    focus = Focus("source.restore", {"level": 8, "resources": "ledger", "think_ms": 3000}, nodes=nodes)
+    focus = Focus("source.restore", {"level": 9, "resources": "ledger", "think_ms": 3000}, nodes=nodes)
     timed = tuple(Fault((4 + 2 * place) * SECOND, *fault) for place, fault in enumerate(faults))
     result, _ = run_plan(plan_of(1, BRIEF, focus=focus)._replace(hard_state="", safety_ns=9 * SECOND, faults=timed))
     assert result.failure is None, result.failure and result.failure.text

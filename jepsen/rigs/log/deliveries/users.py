@@ -10,7 +10,6 @@ from random import Random
 from .....base.errors import ProposalRejected, RecordsTruncated, WrongState
 from .....client.api import Client
 from .....client.log.sending import PASSING
-from .....raft.core.level import LevelTooLow
 from .events import HOOK, PART, PREFIXES, PROJECTION, Confirming, Looked, Projected, Rebuilt, Restored, Settled, Stored
 from .program import Named
 from .rules import History
@@ -118,11 +117,8 @@ class Users:
         streams = self._chance.choices(STREAMS, k=self._chance.choice([1, 1, 2, 5]))
         streams = streams if all(streams) else [""] * len(streams)
         records = [Named(next(self._names)) for _ in streams]
-        append = partial(self._log.append, *records, id=records[0].name)
-        try:
-            last = await _insist(partial(append, stream=streams if all(streams) else None))
-        except LevelTooLow:
-            last, streams = await _insist(append), [""] * len(streams)
+        stream = streams if all(streams) else None
+        last = await _insist(partial(self._log.append, *records, id=records[0].name, stream=stream))
         start, keys = last + 1 - len(records), [""] * len(records)
         with suppress(RecordsTruncated):
             keys = [each.key for each in await _insist(partial(self._log.read, start, end=last))]
