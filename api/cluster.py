@@ -33,11 +33,8 @@ class StepDown(Timed[Leader]):
 
 
 class Upgrade(Struct):
-    """`moves_apply` says that from the new level on, only the leader runs the `apply` of the `SqliteMachine`."""
-
     previous_level: int
     feature_level: int
-    moves_apply: bool = False
 
 
 @change("cluster.upgrade", idempotent=True, while_halted=True)

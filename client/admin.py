@@ -184,8 +184,8 @@ class AdminClient:
         Call it on an operator's word, and never at each start: the cluster then executes the commands that were
         cancelled after its backup. A ``dry_run`` changes nothing, and lists the commands that would start. It is safe
         to repeat. Raises :class:`WrongState` if the cluster was never held, if another cluster is at work on a source,
-        or if a source cannot be checked and is not in ``unchecked``. Also raises :class:`LevelTooLow`,
-        :class:`NoLeader`, :class:`NoEndpoint` or :class:`OutcomeUnknown`.
+        or if a source cannot be checked and is not in ``unchecked``. Also raises :class:`NoLeader`,
+        :class:`NoEndpoint` or :class:`OutcomeUnknown`.
         """
         from ..api.hold import RELEASE_TIMEOUT_S, ReleaseCluster
 

@@ -34,7 +34,6 @@ from ..base.errors import (
     OperationIdExpired,
     OutcomeUnknown,
 )
-from ..base.levels import RESENT_LEVEL
 from ..outbox.requests import Answer, Wait
 from .calls import RetryingCall
 from .command import checked_proposal
@@ -113,8 +112,7 @@ class Proposer:
                 raise failure  # noqa: B904 - it stands for ``error``
             # The last try may have been applied, and its id forgotten since. Mark the retry as resent, so that it is
             # then refused instead of applied a second time.
-            if rules.feature_level >= RESENT_LEVEL:
-                entry = as_resent(first, rules.commit_index)
+            entry = as_resent(first, rules.commit_index)
             await asyncio.sleep(pause_s)
 
     def _send(self, data: bytes, operation_id: str, timeout_s: float) -> asyncio.Future[Answer]:

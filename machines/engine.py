@@ -59,8 +59,6 @@ class Engine(ABC):
     """Whether the program leaves ``apply_on`` to its default."""
     _is_ours = False
     """Whether only fencepost's own code runs. Results then need not wait for the other nodes' votes."""
-    _version_level = 0
-    """The feature level that a cluster needs before the machine's version rises."""
     _room: Room | None = None
     """The latest measurement, if the machine keeps its disk from filling. Any thread may read it."""
 

@@ -229,7 +229,6 @@ class WiredNode:
             instances=instances.unrecorded,
             links=self._links,
             leader_address=self.transport.client_address,
-            moves_apply=lambda: self.verdicts is not None and self.verdicts.gate.switches_at_upgrade(),
         )
         self.leases = LeaseKeeper(loop, self.lease_machine, directory.incarnation)
         loop.observe(self.leases)
@@ -434,9 +433,7 @@ class WiredNode:
         records = RecordCalls(loop, ports.records.answer if ports.records else None, address)
         loop.observe(records)
         held = HeldRows(lambda: self.sources, rows)
-        single = CommandCalls(
-            loop, self.machine, lambda: effects.acting, address, self.levels.require, held.find, held.cancel
-        )
+        single = CommandCalls(loop, self.machine, lambda: effects.acting, address, held.find, held.cancel)
         many = ManyCalls(single)
         loop.observe(CancelFinisher(loop, self.machine, lambda: effects.acting is not None, many.cancel))
         handlers = (

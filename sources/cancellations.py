@@ -19,7 +19,6 @@ from itertools import islice
 from operator import itemgetter
 from typing import Any
 
-from ..base.levels import LATE_CANCEL_LEVEL
 from ..base.logs import get_logger
 from ..outbox.dispatch.proposing import propose
 from ..outbox.dispatch.sources import Leadership
@@ -35,9 +34,7 @@ from ..outbox.state.codec import (
     with_metadata,
     with_receipt,
 )
-from ..outbox.state.command_state import CommandState
 from ..outbox.state.machine import OutboxMachine, SubmitResult
-from ..outbox.state.operator_requests import would_keep_cancel
 from ..outbox.state.record import TERMINAL, CommandRecord
 from ..raft.core.entry import Entry, EntryKind
 from ..raft.node.loop import RaftLoop
@@ -232,10 +229,6 @@ class Cancellations:
 
     async def _cancel_archived(self, names: Sequence[str]) -> None:
         """Record the cancellation on archived commands too, since it affects a redrive, a redo or a later row."""
-        machine = self._machine
-        could_run = machine.losses.open or any(counts[CommandState.FAILED] for counts in machine.counts.values())
-        if not could_run and machine.level < LATE_CANCEL_LEVEL:
-            return
         cancels = []
         for name in names:
             if name in self.notes and self._service.is_archived(name):
@@ -246,12 +239,10 @@ class Cancellations:
 
     def _cancels(self, names: Iterable[str], *, archived: bool = False) -> list[Cancel]:
         """The entries that cancel these commands. Until they are applied, no attempt of the commands starts."""
-        cancels, records_all = [], self._machine.level >= LATE_CANCEL_LEVEL
+        cancels = []
         for name in dict.fromkeys(names):
             command = (self._machine.commands if archived else self._machine.by_id).get(name)
-            if not command or name not in self.notes or command.cancel_ns:
-                continue
-            if records_all or command.state not in TERMINAL or would_keep_cancel(self._machine, command):
+            if command and name in self.notes and not command.cancel_ns:
                 self._tenure.prepare_to_cancel(command)
                 cancels.append(Cancel(name, self._tenure.token, False, self.notes[name], True))
         return cancels

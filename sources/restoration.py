@@ -12,7 +12,6 @@ from itertools import chain
 from typing import NamedTuple
 
 from ..base.errors import NotLeader
-from ..base.levels import LOST_ENDINGS_LEVEL
 from ..outbox.dispatch.proposing import propose
 from ..outbox.dispatch.sources import Leadership
 from ..outbox.state.codec import Losses, OutboxEntry, Tick
@@ -114,8 +113,7 @@ class Restoration:
             await cancellations.repeat(notes)
             await self._await_follow_ups()
             notes = await self._end(self._endings_of_follow_ups(ended))
-        if self._machine.level >= LOST_ENDINGS_LEVEL:
-            await self._record_lost_endings()
+        await self._record_lost_endings()
         for each in readings.values():
             each.is_applied = True
 

@@ -6,6 +6,7 @@ import pytest
 
 from fencepost.api.handlers import levels
 from fencepost.base.levels import FIRST_LEVEL
+from fencepost.machines.applying import program
 
 
 @contextmanager
@@ -19,6 +20,8 @@ def without_floor():
 @contextmanager
 def at_level(level):
     """Meanwhile a new cluster stays at this level, as one does that an earlier release has founded."""
-    with pytest.MonkeyPatch.context() as patch:
+    with without_floor(), pytest.MonkeyPatch.context() as patch:
         patch.setattr(levels, "SUPPORTED_LEVEL", level)
+        if level < 9:
+            patch.setattr(program, "RULES_VERSION", 3)
         yield

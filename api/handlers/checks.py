@@ -5,7 +5,6 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
 from ...base.errors import CommandInvalid, OperationIdReused, TooLarge
-from ...base.levels import CONFIRMATION_LEVEL
 from ...base.metadata import without_trace
 from ...base.values import suggested
 from ...outbox.capabilities import capabilities
@@ -140,11 +139,10 @@ class CheckCalls:
 
     def _how_to_confirm(self, command: CommandRecord) -> str:
         word = "--as failed --note TEXT"
-        upgrade = "fencepost cluster upgrade;  " if self.machine.level < CONFIRMATION_LEVEL else ""
         selection = shlex.join(("--resource", command.resource, "--effect", command.effect, "--state", command.state))
         return (
             "check the target, and if neither it nor a replacement has taken effect:  "
-            f"{upgrade}{suggested('command resolve', command.operation_id, word)}  "
+            f"{suggested('command resolve', command.operation_id, word)}  "
             f"(for many:  fencepost command resolve {selection} {word})"
         )
 

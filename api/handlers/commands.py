@@ -12,10 +12,6 @@ from typing import Protocol
 from msgspec.structs import replace
 
 from ...base.errors import Busy, CommandInvalid, NotFound, NotLeader, WrongState
-from ...base.levels import (
-    CONFIRMATION_LEVEL,
-    REDRIVE_IN_PLACE_LEVEL,
-)
 from ...base.replies import Reply, Token
 from ...base.token import FIRST_INCARNATION, FencingToken
 from ...base.values import suggested
@@ -103,7 +99,6 @@ class CommandCalls:
     acting: Callable[[], Tenure | None]
     """Returns this leader's executor of commands, or None until it has applied all entries of earlier terms."""
     leader_address: Callable[[str], str]
-    require_level: Callable[[str, int], None]
     find_rows: Callable[[FindRows, Reply[WaitingRows]], None]
     cancel_rows: Callable[[CancelCommand, WaitingRows, Reply[None]], None]
 
@@ -245,8 +240,7 @@ class CommandCalls:
         if newer := overtaken_by(self.machine, command):
             why = f"it would reach its target after {newer!r}, which reports a newer ending"
             raise _wrong(command, why, "" if failed else suggested("command discard", command.operation_id))
-        in_place = self.machine.level >= REDRIVE_IN_PLACE_LEVEL and tenure.keeps_its_place(command)
-        entry = Redrive(command.operation_id, note, request.unless_cancelled, in_place)
+        entry = Redrive(command.operation_id, note, request.unless_cancelled, tenure.keeps_its_place(command))
         # A redrive clears the command's doubt and may change its lane position. That is harmless if the resource still
         # recognises the operation id, which is not known after a restore.
         doubt = self._doubt_about(tenure, command)
@@ -319,7 +313,6 @@ class CommandCalls:
             return decision_of(current, "resolved")
 
         if awaits_confirmation(self.machine, command, self._start(tenure)):
-            self.require_level("resolving a command that has ended", CONFIRMATION_LEVEL)
             entry = Resolve(command.operation_id, Ruling.CONFIRMED, 0, tenure.token, b"", note)
             self._amend(call, command, entry, decide)
         elif self._doubt_about(tenure, command):

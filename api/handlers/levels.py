@@ -1,16 +1,16 @@
-"""Sets a new cluster's feature level, raises it on request, and refuses features that need a higher one."""
+"""Sets a new cluster's feature level, and raises it to the floor or on request."""
 
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 import msgspec
 
-from ...base.errors import LeadershipLost, NotLeader, OutcomeUnknown
+from ...base.errors import LeadershipLost, OutcomeUnknown
 from ...base.logs import get_logger
 from ...base.replies import Reply
 from ...raft.core.entry import Entry, EntryKind, Snapshot
 from ...raft.core.events import Refused
-from ...raft.core.level import FIRST_VERSIONS, FLOOR_LEVEL, SUPPORTED_LEVEL, KnownLevels, LevelTooLow, UpgradeRefused
+from ...raft.core.level import FIRST_VERSIONS, FLOOR_LEVEL, SUPPORTED_LEVEL, KnownLevels, UpgradeRefused
 from ...raft.node.apply.cluster import Instances, RaiseLevel, encode_change, level_entry
 from ...raft.node.calls import PendingCall, refused_as, require_leader, unknown
 from ...raft.node.loop import RaftLoop
@@ -50,7 +50,6 @@ class FeatureLevels(LoopObserver):
         instances: Callable[[], Instances | None],
         links: Callable[[], Mapping[str, Peer]],
         leader_address: Callable[[str], str],
-        moves_apply: Callable[[], bool],
     ) -> None:
         """``record(level)`` durably stores the feature level in the data directory.
 
@@ -68,27 +67,12 @@ class FeatureLevels(LoopObserver):
         self._instances = instances
         self._links = links
         self._leader_address = leader_address
-        self._moves_apply = moves_apply
         self._follow()
 
     @property
     def level(self) -> int:
         """The level of the applied state."""
         return self._cluster.level
-
-    def require(self, feature: str, level: int) -> None:
-        """Raises LevelTooLow if the cluster is below ``level``, or NotLeader if this node cannot tell."""
-        if self.level >= level:
-            return
-        loop = self._loop
-        require_leader(loop, self._leader_address)
-        if loop.applier.last_applied < loop.raft.term_start_index:
-            raise NotLeader("this node was elected, but is not ready to lead yet")
-        lacking = "".join(f"; {each}" for each in self._obstacles())
-        raise LevelTooLow(
-            f"{feature} needs feature level {level}, and the cluster has level {self.level}{lacking}",
-            next_step=f"once every member runs {FIRST_VERSIONS[level]} or later:  fencepost cluster upgrade",
-        )
 
     def propose(self, data: bytes, timeout_s: float, reply: Reply[Any], answer: Callable[[bool], Any]) -> None:
         """Propose a ``CLUSTER`` entry for a call, and reply with ``answer(result)``, which may raise."""
@@ -114,7 +98,7 @@ class FeatureLevels(LoopObserver):
     @serves(UpgradeCluster)
     def _upgrade(self, request: UpgradeCluster, reply: Reply[Upgrade]) -> None:
         require_leader(self._loop, self._leader_address)
-        body = Upgrade(self.level, SUPPORTED_LEVEL, self._moves_apply())
+        body = Upgrade(self.level, SUPPORTED_LEVEL)
         if self.level < SUPPORTED_LEVEL and (obstacles := self._obstacles()):
             raise UpgradeRefused(
                 f"cannot raise the feature level to {SUPPORTED_LEVEL}: {'; '.join(obstacles)}",

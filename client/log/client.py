@@ -27,7 +27,7 @@ from ...base.times import Duration, moment_ns, seconds
 from ...outbox.state.codec import OPERATION_ID_BYTES_MAX
 from ...raft.reports import Consistency
 from ..command import id_text
-from .reading import Range, Record, Tail, ask_for_page, decoded
+from .reading import Range, Record, Tail, decoded
 from .saving import SAVE_PAUSE_S, SavingTail, save_cursor
 from .sending import Sender, unmet
 
@@ -87,8 +87,7 @@ class LogClient[T]:
         keep their order.
 
         Raises :class:`OffsetConflict`, :class:`OperationIdReused` if other records have the id, :class:`LogFull`, or
-        :class:`CommandInvalid`, as for more than 5,000 records or a million bytes. Streams raise :class:`LevelTooLow`
-        before ``cluster upgrade``.
+        :class:`CommandInvalid`, as for more than 5,000 records or a million bytes.
         """
         codec, raw = self._codec, self._codec is BYTES
         encoded: list[Any] = [
@@ -139,7 +138,7 @@ class LogClient[T]:
     ) -> int:
         """How many records the stream has ever had, which is 0 for a new one. A truncation does not lower it."""
         request = ReadRecords(OFFSET_MAX, consistency=_consistency(consistency), stream=_name("stream", stream))
-        return (await ask_for_page(self._sender, request, self._limit_s(timeout_s))).last
+        return (await self._sender.ask(request, self._limit_s(timeout_s))).last
 
     async def follow(
         self,

@@ -10,7 +10,6 @@ from ...api.proposals.codec import Codec
 from ...api.records import PAGE_RECORDS, ReadRecords, RecordPage, StoredRecord, is_stale
 from ...base.errors import Busy, ConfigurationError, LogRewound, RecordsTruncated, TooManyFollowers
 from ...base.values import suggested
-from ...raft.core.level import LevelTooLow
 from .sending import PASSING, Sender
 
 WAIT_S = 5.0
@@ -55,7 +54,7 @@ class Range:
             return []
         request = self._request
         request.limit = min(self._left, PAGE_RECORDS)
-        page = await ask_for_page(self._sender, request, self._timeout_s)
+        page = await self._sender.ask(request, self._timeout_s)
         end = min(page.last, request.end)
         self._left = min(self._left, end + 1 - page.start)
         page.records = page.records[: max(self._left, 0)]
@@ -121,7 +120,7 @@ class Tail(Range):
         request = self._request
         while True:
             try:
-                page = await ask_for_page(self._sender, request, self._timeout_s + request.wait_s)
+                page = await self._sender.ask(request, self._timeout_s + request.wait_s)
             except TooManyFollowers:
                 if not self._has_waited:
                     raise
@@ -148,14 +147,6 @@ def cursor_restored(name: str, last: int) -> LogRewound:
     )
     error.last = last
     return error
-
-
-async def ask_for_page(sender: Sender, request: ReadRecords, timeout_s: float) -> RecordPage:
-    page = await sender.ask(request, timeout_s)
-    # Such a node has ignored these fields, so its page has other records than those that were asked for.
-    if not page.incarnation and (request.stream or request.since_ns or request.backwards):
-        raise LevelTooLow("this node cannot read by stream, by time or backwards", next_step="upgrade every node")
-    return page
 
 
 def decoded[T](records: list[StoredRecord], codec: Codec[T]) -> Iterator[Record[T]]:

@@ -8,7 +8,6 @@ from typing import Any, cast
 from ...api.proposals.envelope import decode_envelope
 from ...api.records import Appended
 from ...base.errors import ProposalRejected, StorageError
-from ...base.levels import STREAMS_LEVEL
 from ...machines.applying.applier import BatchLost
 from ...machines.applying.error_text import named
 from ...machines.engine import Room
@@ -32,7 +31,6 @@ _APPEND_TAGS = b"\xa6append", b"\xa5write"
 
 class LogMachine(SqliteMachine[Change, Any]):
     _is_ours = True
-    _version_level = STREAMS_LEVEL
 
     def __init__(self, path: str | os.PathLike[str]) -> None:
         # This apply is deterministic, and a recorded entry would hold each record twice.

@@ -5,7 +5,6 @@ from functools import partial
 from heapq import nlargest
 
 from ...api.status import CursorStatus, DeliveryStatus, LogStatus
-from ...base.levels import STREAMS_LEVEL
 from ...base.settings import format_duration
 from ...base.values import suggested
 from ...outbox.status import Finding, Severity
@@ -98,15 +97,11 @@ def _full(site: Deliveries, positions: Positions, nodes: list[str]) -> Finding:
 
 def _of_delivery(site: Deliveries, name: str) -> tuple[Severity, str, str, str] | None:
     server, row, running = site.server, site.rows.get(name), site.running.get(name)
-    if row is None:
-        if server.levels.level < STREAMS_LEVEL:
-            remedy = "once every member runs this release:  fencepost cluster upgrade"
-            return Severity.DEGRADED, "stalled", f"it needs feature level {STREAMS_LEVEL}", remedy
-    elif name not in site.declared:
+    if row is not None and name not in site.declared:
         message = "the leader does not declare it, so nothing is delivered, and its records are not truncated"
         remedy = f"declare it on every node; if it is gone for good:  {suggested('delivery delete', name)}"
         return Severity.DEGRADED if row.offset < site.last else Severity.ATTENTION, "undefined", message, remedy
-    elif row.incarnation < site.incarnation:
+    if row is not None and row.incarnation < site.incarnation:
         why, remedy = "its resource may have had records that a restore has lost", ""
         if not row.incarnation:
             why = "it was once deleted, or has replaced another delivery, so its resource may have had its records"

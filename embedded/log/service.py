@@ -30,12 +30,10 @@ from ...api.records import (
     TruncateRecords,
 )
 from ...base.errors import Busy, FencepostError, StorageCorrupt, TransportError
-from ...base.levels import STREAMS_LEVEL
 from ...base.logs import get_logger
 from ...base.owner_loop import OwnerLoop, on_owner_loop
 from ...client.log.sending import PASSING
 from ...machines.hosts.interface import MachineHost, no_query
-from ...raft.core.level import LevelTooLow
 from ..running_node import RunningNode
 from .changes import Appends, Change, Convert, FirstAppend, FirstAppends, FirstSetCursor, SetCursor, Truncate
 from .deliveries import Deliveries
@@ -163,15 +161,11 @@ class LogService:
             position = await self._propose(FirstSetCursor(*astuple(change)[:4]), timeout_s)
         return CursorSaved(position.offset, position.last, position.is_restored)
 
-    def _too_early(self) -> FencepostError:
-        server = self._running.server
-        if server.levels.level >= STREAMS_LEVEL and server.verdicts is not None:
-            reasons = "".join(f"; {node} {why}" for node, why in server.verdicts.gate.status().held_back_by.items())
-            return Busy(f"a stream needs version 2 of the log{reasons}", next_step="fencepost machine status")
-        return LevelTooLow(
-            f"a stream needs feature level {STREAMS_LEVEL}, and the cluster has level {server.levels.level}",
-            next_step="once every member runs this release:  fencepost cluster upgrade",
-        )
+    def _too_early(self) -> Busy:
+        verdicts = self._running.server.verdicts
+        held_back_by = verdicts.gate.status().held_back_by if verdicts else {}
+        reasons = "".join(f"; {node} {why}" for node, why in held_back_by.items())
+        return Busy(f"a stream needs version 2 of the log{reasons}", next_step="fencepost machine status")
 
     # -- reads --------------------------------------------------------------------------------------
 

@@ -24,6 +24,8 @@ MACHINE_VERSION_MAX = 10_000
 RULES_VERSION = 4
 """The version of our own rules about what ``apply`` may do, and what then happens. Raise it with any change of them.
 
+A new version needs a new feature level, since a cluster that has admitted it cannot go back to the previous release.
+
 An entry is applied under the rules that the log has admitted before it. They are 0 before feature level 7.
 Version 2 changes ``SqliteMachine``: ``'now'`` is the entry's time, every insert has a ``lastrowid``, ``REGEXP`` exists,
 and a table can be dropped before those that refer to it. Version 3 allows deferred foreign keys. It also gives each
@@ -35,8 +37,6 @@ gives a command a new id after the machine's own cancellation. A proposal may sw
 for 0. The rows of a table that it creates are hashed without the table's name, and a library's own ``IntegrityError``
 rejects it.
 """
-FLOOR_RULES = 3
-"""The rules of the previous release. The log admits no later ones while the cluster can still go back to it."""
 
 
 class Policy(NamedTuple):
@@ -58,8 +58,6 @@ class Abilities(msgspec.Struct, frozen=True, omit_defaults=True):
     votes: bool
     holds_version: bool
     on_leader: bool = False
-    by_default: bool = False
-    """Whether ``on_leader`` is only the default, which switches no cluster that could still go back a release."""
 
 
 def decode_abilities(data: bytes) -> Abilities | None:
@@ -82,9 +80,8 @@ class Program:
         self.compares, self.library, self.on_leader = (
             (False, "", False) if engine is None else (engine._compares, engine._library, engine._on_leader)
         )
-        self._by_default = engine is not None and engine._by_default
-        self.is_ours, self.version_level = (False, 0) if engine is None else (engine._is_ours, engine._version_level)
-        if self.on_leader and policy.on_error == "stop" and not self._by_default:
+        self.is_ours = engine is not None and engine._is_ours
+        if engine is not None and self.on_leader and policy.on_error == "stop" and not engine._by_default:
             raise ConfigurationError(
                 'with apply_on="leader", the log records that apply has raised, so stopping would save nothing',
                 next_step='leave out on_error="stop"',
@@ -104,7 +101,7 @@ class Program:
         return Features(self._commands)
 
     def abilities(self) -> Abilities:
-        wishes = self.votes, self._policy.hold_version, self.on_leader, self.on_leader and self._by_default
+        wishes = self.votes, self._policy.hold_version, self.on_leader
         return Abilities(self.build, self.features.known, self.library, RULES_VERSION, *wishes)
 
     def require(self, version: int, holder: str) -> None:

@@ -13,7 +13,6 @@ from msgspec.structs import replace
 from ...api.proposals.envelope import decode_envelope, encode_version
 from ...api.status import MachineVersion
 from ...base.errors import Busy, CommandInvalid, FieldUnknown
-from ...base.levels import MACHINE_RULES_LEVEL
 from ...base.logs import get_logger
 from ...raft.core.entry import Entry, Snapshot
 from ...raft.core.events import Role
@@ -21,7 +20,6 @@ from ...raft.node.apply.verdicts import Admitted
 from ...raft.node.waiters.proposals import ProposalSink
 from ...storage.directory.identity import DataDirectory
 from ..applying.features import common
-from ..applying.program import FLOOR_RULES, Abilities
 from .parts import Part, Shared
 from .recorder import Recorder
 from .sequencer import Sequencer
@@ -136,8 +134,6 @@ class ProgramGate(Part):
             same = [node for node, each in known.items() if each.build == failed.build]
             if same:
                 return dict.fromkeys(same, f"has the migration to version {failed.version} that failed")
-        if self._loop.applier.cluster.level < self._program.version_level:
-            return {self._loop.raft.node_id: "waits for `fencepost cluster upgrade`"}
         if record.allowed_version > self.version or self._is_new():
             return {}
         return {node: HELD for node, each in known.items() if each.holds_version}
@@ -148,8 +144,6 @@ class ProgramGate(Part):
         is_complete = not self._members.disconnected()
         features = [each.features for each in known]
         rules, votes = min(each.rules for each in known), all(each.votes for each in known)
-        if self._loop.applier.cluster.level < MACHINE_RULES_LEVEL:
-            rules = min(rules, FLOOR_RULES)
         if earlier is None:
             # If the log already has proposals, ``apply_on="leader"`` is admitted by a second record. The nodes take
             # that change as their signal to compact the log.
@@ -170,22 +164,8 @@ class ProgramGate(Part):
 
     # -- where apply runs ---------------------------------------------------------------------------
 
-    def asks_for_leader(self, program: Abilities) -> bool:
-        """Until ``cluster upgrade``, a program without ``apply_on`` asks for what an existing cluster has.
-
-        Its ``apply`` may fill a cache on every node, which nothing can detect, so an operator must be told first.
-        """
-        record = self._lookahead.record
-        if not program.by_default or self._loop.applier.cluster.level >= MACHINE_RULES_LEVEL:
-            return program.on_leader
-        return self._is_new() if record.admitted is None else record.on_leader
-
-    def switches_at_upgrade(self) -> bool:
-        known = self._members.known().values()
-        return all(each.on_leader for each in known) and not self._all_ask_for(on_leader=True)
-
     def _all_ask_for(self, *, on_leader: bool) -> bool:
-        return all(self.asks_for_leader(each) == on_leader for each in self._members.known().values())
+        return all(each.on_leader == on_leader for each in self._members.known().values())
 
     def _switches(self, admitted: Admitted, *, is_kept: bool = False) -> bool:
         """Whether to switch where ``apply`` runs. Split replicas could not replay SQL, so they await ``keep``."""

@@ -132,7 +132,7 @@ class MachineCalls:
                 difference=reports[node].difference if node in reports else "",
                 stalled=stalls[node].reason if node in stalls else "",
                 rewrite=rewrites.get(node),
-                apply_on=_place(verdicts.gate.asks_for_leader(known[node])) if node in known else "",
+                apply_on=_place(known[node].on_leader) if node in known else "",
             )
             for node in sorted({self.loop.raft.node_id, *members.others()})
         ]

@@ -6,7 +6,6 @@ The replicated state only sees time through entries, so an idle leader has to ap
 import heapq
 from collections.abc import Iterable
 
-from ...base.levels import FORGOTTEN_IDS_LEVEL
 from ...base.logs import get_logger
 from ...base.token import FencingToken
 from ..state.codec import SUSPENDED, TIME_NS_MAX, Expiry, OutboxEntry, Retention, Tick
@@ -66,8 +65,6 @@ class Deadlines:
         in between would then look old, and be forgotten early. So nothing expires by age until a full window after
         the clocks agree. The suspension is in the log, where the next leader finds it.
         """
-        if configured.reuse_after_ns and self._machine.level < FORGOTTEN_IDS_LEVEL:
-            configured = configured._replace(reuse_after_ns=0)  # Older nodes could not read it, and keep no ids anyway.
         if self._retention == configured or not self._node_loop.knows_time():
             # The retention is already right, or the time is not known yet. Once right it stays right, because the
             # clocks' uncertainty never grows within a term.

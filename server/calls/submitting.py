@@ -20,7 +20,6 @@ from ...base.errors import (
     TransportError,
     all_errors,
 )
-from ...base.levels import RESENT_LEVEL
 from ...base.logs import get_logger
 from ...base.owner_loop import OwnerLoop, on_owner_loop
 from ...client.api import Client
@@ -48,7 +47,7 @@ class Submissions:
         timeout_s: float,
     ) -> None:
         self.awaited = awaited
-        self._raft, self._levels = server.loop.raft, server.levels
+        self._raft = server.loop.raft
         self.clock, self.entropy = server.clock, server.directory.entropy
         self._connection = connection
         self._loop = loop
@@ -147,7 +146,7 @@ class Submissions:
     ) -> Applied[R]:
         def entry(in_doubt: bool) -> bytes:
             # Mark a retry as resent, or it would be applied twice if an earlier try's id has been forgotten since.
-            return as_resent(data, after_index) if in_doubt and self._levels.level >= RESENT_LEVEL else data
+            return as_resent(data, after_index) if in_doubt else data
 
         tries = _Tries(
             here=lambda in_doubt: self._connection.propose(entry(in_doubt)),

@@ -155,7 +155,6 @@ def test_feature_level_rises_only_on_request_if_the_cluster_had_a_member_of_an_o
         assert world.reply(leader, "cluster.upgrade") == {
             "previous_level": FLOOR_LEVEL,
             "feature_level": SUPPORTED_LEVEL,
-            "moves_apply": False,
         }
         assert levels(world) == {SUPPORTED_LEVEL}
 

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from fencepost.api.proposals.codec import MsgpackCodec
+from fencepost.api.proposals.envelope import Envelope, ProposalRetention, encode_envelope
 from fencepost.base.errors import (
     ClusterMismatch,
     CommandInvalid,
@@ -15,7 +16,6 @@ from fencepost.base.errors import (
     OperationIdReused,
     OutcomeUnknown,
 )
-from fencepost.base.levels import RESENT_LEVEL
 from fencepost.base.principal import PermissionDenied
 from fencepost.outbox.requests import Answer, AnswerStatus
 from fencepost.raft.core.events import Role
@@ -53,7 +53,6 @@ async def proposed(second: FencepostError) -> object:
     raft = SimpleNamespace(role=Role.LEADER, commit_index=1)
     composed: Any = SimpleNamespace(
         clock=None,
-        levels=SimpleNamespace(level=RESENT_LEVEL - 1),
         directory=SimpleNamespace(entropy=None),
         loop=SimpleNamespace(raft=raft),
         client=lambda: OthersThatRefuse(second),
@@ -61,7 +60,9 @@ async def proposed(second: FencepostError) -> object:
     connection: Any = LeaderThatIsReplaced(raft)
     submissions = Submissions(composed, connection, asyncio.get_running_loop(), None, timeout_s=5.0)
     try:
-        return await submissions.propose(b"x", "op-1", MsgpackCodec(), None)
+        return await submissions.propose(
+            encode_envelope(Envelope("op-1", ProposalRetention(), b"x")), "op-1", MsgpackCodec(), None
+        )
     finally:
         await submissions.end(second)
 

@@ -209,7 +209,7 @@ async def test_a_machine_that_is_rebuilt_keeps_the_ids_without_results(kind):
 
 @at_level(8)
 @simulated
-async def test_a_cluster_that_can_go_back_forgets_as_the_previous_release_does():
+async def test_rules_of_level_8_forget_an_id_with_its_result():
     async with Cluster(1, machine=Counters, retention=FEW) as cluster:
         await fill(node := cluster.nodes[await cluster.leader()])
         assert not (await node.propose(Add("a", 1), id="a")).replayed

@@ -22,15 +22,6 @@ def test_row_with_a_forgotten_id_is_refused_visibly(resource):
         assert shop.findings()
 
 
-def test_age_for_reuse_enters_the_log_only_when_older_nodes_are_gone():
-    with SimShop(retention=Retention(2 * SECOND, 0, 1), level=8) as shop:
-        shop.work()
-        assert shop.node("n1").machine.retention == Retention(2 * SECOND, 0)
-        shop.call("cluster.upgrade")
-        shop.work()
-        assert shop.node("n1").machine.retention == Retention(2 * SECOND, 0, 1)
-
-
 @pytest.mark.parametrize(("after_s", "stored_ns"), [(None, 0), (0, 1), (60, 60 * SECOND)])
 def test_only_an_absent_setting_means_never(tmp_path, after_s, stored_ns):
     settings = NodeSettings(

@@ -217,23 +217,6 @@ def test_only_the_late_row_stays_wherever_the_leader_dies(sim, steps):
     assert (sim.database.operation_ids(), sim.refused(), state(sim, "renew")) == (["renew"], REFUSED, "cancelled")
 
 
-@pytest.mark.parametrize("by", ["row", "operator"])
-def test_floor_tells_the_rows_apart_too(by):
-    with working_shop(level=8) as sim:
-        order(sim)
-        sim.run_until(lambda: "renew" in sim.node("n1").machine.commands)
-        sim.database.failing = 2  # The next leader finds the row undeleted.
-        sim.kill("n1")
-        sim.work()
-        cancel(sim, by)
-        sim.database.failing = 0
-        sim.work()
-        assert (sim.database.operation_ids(), state(sim, "renew")) == ([], "cancelled")
-        order(sim)
-        sim.work()
-        assert sim.refused() == REFUSED
-
-
 def test_row_after_the_cancellation_of_an_unknown_id_is_refused_and_not_cancelled(sim):
     cancel(sim, "row")
     sim.order("renew", "cards")

@@ -16,6 +16,7 @@ from fencepost.outbox.state.codec import OMITTED_RESULT, Retention
 from fencepost.outbox.state.invariants import check
 from fencepost.outbox.state.machine import OutboxMachine
 from fencepost.outbox.state.on_end import OnEnd
+from fencepost.raft.core.level import FLOOR_LEVEL
 from fencepost.resources.common.ledger.query import answer
 from fencepost.resources.common.outcomes import Known
 
@@ -394,7 +395,7 @@ def restart_at_the_floor(shop):
     assert shop.node("n1").machine.level == 7
     shop.kill("n1")
     shop.work()
-    assert shop.node("n1").machine.level == 8
+    assert shop.node("n1").machine.level == FLOOR_LEVEL
 
 
 @pytest.mark.parametrize("shop", [{"level": 7, **KEEPING}], indirect=True)
@@ -419,11 +420,11 @@ def test_upgrade_between_the_backup_and_the_restore_repeats_nothing(shop, upgrad
 
 
 @pytest.mark.parametrize("shop", [{"level": 7, **KEEPING}], indirect=True)
-@pytest.mark.parametrize("level", [8, 9])
-def test_backup_from_before_the_upgrade_repeats_no_follow_up_whose_ending_was_not_kept(shop, monkeypatch, level):
+@pytest.mark.parametrize("upgrades", [False, True])
+def test_backup_from_before_the_upgrade_repeats_no_follow_up_whose_ending_was_not_kept(shop, monkeypatch, upgrades):
     saved = shop.save_log()
     restart_at_the_floor(shop)
-    if level == 9:
+    if upgrades:
         shop.call("cluster.upgrade")
     with monkeypatch.context() as patch:
         patch.setattr(SimTable, "keep_endings", lambda *_: asyncio.Event().wait())

@@ -11,12 +11,6 @@ from ....raft.core.level import UpgradeRefused
 from ...app import Session, at_terminal, confirm, subcommand
 from .member import refusal_text, refused_members
 
-_MOVES_APPLY = (
-    "note: after the upgrade, only the leader runs apply and the migrations of the SqliteMachine. If apply changes "
-    "anything but the database, such as a cache, or a migration relies on a cascade, first release the program with "
-    'apply_on="all".'
-)
-
 
 @subcommand(
     examples=("fencepost cluster upgrade --dry-run", "fencepost cluster upgrade --yes"),
@@ -32,8 +26,6 @@ def upgrade(session: Session, dry_run: bool, yes: bool) -> None:
         error.tried = (*error.tried, *map(refusal_text, refused_members(session)))
         raise
     before, level = body.previous_level, body.feature_level
-    if body.moves_apply:
-        click.echo(_MOVES_APPLY, err=True)
     if before == level:
         line = f"the feature level is already {level}"
     elif dry_run:

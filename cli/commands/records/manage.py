@@ -8,7 +8,6 @@ from ....base.errors import FencepostError, NotFound, Outcome, OutcomeUnknown
 from ....base.principal import PermissionDenied
 from ....base.settings import did_you_mean
 from ....client.log.client import LogClient, _name
-from ....client.log.reading import ask_for_page
 from ....raft.reports import Consistency
 from ...app import Session, UsageProblem, confirm, dry_run_option, subcommand, typed_again, yes_option
 from ...output import Column
@@ -32,7 +31,7 @@ def _info(session: Session, consistency: str = "linearizable") -> LogInfo:
 async def ends_of(log: LogClient[bytes], stream: str, consistency: str) -> RecordPage:
     """An empty page, whose ``first`` is the stream's first version that is left, and whose ``last`` is its version."""
     request = ReadRecords(OFFSET_MAX, consistency=Consistency(consistency), stream=_name("stream", stream))
-    return await ask_for_page(log._sender, request, log._sender.timeout_s)
+    return await log._sender.ask(request, log._sender.timeout_s)
 
 
 def _restored_note(log: LogInfo) -> list[str]:

@@ -16,8 +16,6 @@ from fencepost import (
     Retryable,
     WrongState,
 )
-from fencepost.api.cluster import UpgradeCluster
-from fencepost.api.handlers import levels
 from fencepost.api.records import StoredRecord
 from fencepost.embedded.log import delivering
 from fencepost.outbox.state.delivery_ids import delivered
@@ -360,19 +358,6 @@ async def test_a_renamed_delivery_repeats_nothing_and_goes_on_under_its_earlier_
         await log.confirm_delivery("new")
         await pass_time(2)
         assert target.offsets == ([1, 1, 2, 2, 3, 3, 4, 4, 5] if start == "first" else [1, 2, 3, 4, 5])
-
-
-@simulated
-async def test_before_the_upgrade_a_delivery_is_a_finding_and_retention_waits_for_it(monkeypatch):
-    monkeypatch.setattr(levels, "SUPPORTED_LEVEL", 8)
-    async with delivering_to(target := Target(), max_bytes=1) as cluster, cluster.client() as client:
-        await client.log(Moved).append(Moved(1), Moved(2))
-        await pass_time(3)
-        assert "cluster upgrade" in (await findings_in(cluster))["delivery", "target", "stalled"].remedy
-        monkeypatch.setattr(levels, "SUPPORTED_LEVEL", 9)
-        await client.ask(UpgradeCluster(), leader=True)
-        await pass_time(5)
-        assert (target.offsets, await findings_in(cluster)) == ([1, 2], {})
 
 
 def test_a_wrong_declaration_is_explained():

@@ -8,14 +8,13 @@ import pytest
 
 from fencepost import (
     CommandInvalid,
-    LevelTooLow,
     OffsetConflict,
     OperationIdReused,
     OutcomeUnknown,
     RecordsTruncated,
     SyncClient,
 )
-from fencepost.api.records import Append, Appended, AppendRecords, AppendResults, AppendStatus, RecordPage
+from fencepost.api.records import Append, Appended, AppendRecords, AppendResults, AppendStatus
 from fencepost.client.log.client import LogClient
 from fencepost.client.log.sending import Sender
 from fencepost.embedded.log import streams
@@ -209,15 +208,6 @@ async def test_a_conflict_after_a_lost_try_is_definite_only_if_the_stream_is_bey
 
     log = LogClient(Sender(ask, 5), bytes, None)
     assert await outcomes(log.append(b"x", stream="a", expected={"a": 0, "b": 3})) == [ends]
-
-
-async def test_a_page_from_a_node_that_has_ignored_the_stream_is_not_taken_for_it():
-    async def ask(request, timeout_s):
-        return RecordPage(1, 0, 1, 0, [])
-
-    log = LogClient(Sender(ask, 5), bytes, None)
-    calls = log.read(), log.read(stream="a"), log.read(backwards=True), log.version("a"), anext(log.follow(stream="a"))
-    assert await outcomes(*calls) == [[], *[LevelTooLow] * 4]
 
 
 @both

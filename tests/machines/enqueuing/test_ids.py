@@ -115,7 +115,7 @@ async def test_proposals_of_one_batch_see_each_others_cancellations_but_not_a_re
 @slow
 @at_level(8)
 @simulated
-async def test_a_cluster_that_can_go_back_gives_the_ids_of_the_previous_release():
+async def test_rules_of_level_8_keep_their_ids():
     async with (shop := Shop()).running(1):
         assert (await shop.propose(Pay("ann"), id="w")).commands[0].operation_id.startswith("entry-")
         await shop.propose(Pay("ann", id="a", then="cancel"))
@@ -131,9 +131,11 @@ async def test_an_id_from_before_the_upgrade_is_a_dead_letter_only_once(in_s):
             command = await shop.command(Pay("ann", id="a", in_s=in_s))
             if not in_s:
                 await command.result()
-        await cli(cluster, "cluster", "upgrade")
+        await cluster.restart("n1")
         state = cluster.nodes["n1"]._started.server.applier.cluster
-        await eventually_async(lambda: state.machine.admitted.rules >= 4, what="the new rules")
+        await eventually_async(
+            lambda: state.machine.admitted and state.machine.admitted.rules >= 4, what="the new rules"
+        )
         await shop.propose(Cancel("a"))
         with pytest.raises(CommandFailed, match="after its cancellation"):
             await (await shop.command(Pay("ann", id="a"))).result()

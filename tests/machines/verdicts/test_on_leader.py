@@ -23,15 +23,12 @@ from fencepost import (
     SnapshotFailed,
     SqliteMachine,
 )
-from fencepost.api.cluster import UpgradeCluster
-from fencepost.api.handlers import levels
 from fencepost.api.machine import GetMachine, KeepState, UpgradeMachine
 from fencepost.api.proposals.envelope import RECORDED_HEAD, decode_recorded
 from fencepost.machines.sqlite import machine
 from fencepost.machines.sqlite.connection import SEEN
 from fencepost.testing import StateMachineFaulty, check_state_machine
 
-from ...embedded.upgrades import cli
 from ...waiting import eventually_async
 from ..disk.support import pass_time, simulated
 from ..sqlite.support import batch, opened
@@ -555,40 +552,6 @@ async def test_a_cluster_switches_when_its_last_member_asks_and_a_new_member_run
         fleet.programs["new"] = fleet.release(careless)
         await (await fleet.head()).add_member("new", await fleet.start_new("new"))
         assert (await fleet.stocks(), RUNS) == ({"tea": count}, [])
-
-
-async def test_the_default_switches_a_cluster_of_the_previous_release_at_its_upgrade_which_says_so(monkeypatch):
-    monkeypatch.setattr(levels, "SUPPORTED_LEVEL", 8)
-    fleet = Leaders()
-    fleet.programs = dict.fromkeys(fleet.programs, fleet.release(plain, "all"))
-    async with fleet:
-        await fleet.nodes["n1"].propose("tea")
-        monkeypatch.undo()
-        assert "note" not in await cli(fleet, "cluster", "upgrade", "--dry-run")
-        await fleet.deploy(fleet.release(plain), *fleet.names)
-        await fleet.nodes["n1"].propose("milk")
-        assert (await fleet.stocks(), RUNS.count("milk")) == ({"tea": 1, "milk": 1}, 3)
-        status = await fleet.ask(GetMachine())
-        assert (status.admitted.rules, {each.apply_on for each in status.members}) == (3, {"all"})
-        assert await fleet.findings() == {}
-        for words in (["--dry-run"], []):
-            assert (await cli(fleet, "cluster", "upgrade", *words)).startswith("note: after the upgrade, only the")
-        await fleet.nodes["n1"].propose("rum")
-        assert (len(await fleet.stocks()), RUNS.count("rum"), await fleet.mode()) == (3, 1, "leader")
-        assert "note" not in await cli(fleet, "cluster", "upgrade")
-
-
-@simulated
-async def test_leaving_the_option_out_before_the_upgrade_does_not_switch_back(monkeypatch):
-    monkeypatch.setattr(levels, "SUPPORTED_LEVEL", 8)
-    fleet = Leaders()
-    fleet.programs = dict.fromkeys(fleet.programs, fleet.release(careless, "leader"))
-    async with fleet:
-        await fleet.nodes["n1"].propose("tea")
-        await fleet.deploy(fleet.release(careless), *fleet.names)
-        await pass_time(3)
-        await fleet.nodes["n1"].propose("tea")
-        assert (len(await fleet.notes()), (await fleet.ask(UpgradeCluster(dry_run=True))).moves_apply) == (2, False)
 
 
 @pytest.mark.parametrize(("of_machine", "of_node"), [({"compare": False}, {}), ({}, {"on_error": "stop"})])

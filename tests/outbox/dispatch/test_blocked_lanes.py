@@ -112,16 +112,3 @@ def test_redrive_does_not_overwrite_newer_data_until_it_is_repeated():
         world.reply(leader, "command.redrive", id="old")
         world.advance(1)
         assert executed(world) == ["new", "old"]
-
-
-@pytest.mark.parametrize(("level", "order"), [(8, ["new", "old"]), (9, ["old", "new"])])
-def test_redrive_in_place_waits_for_its_feature_level(level, order):
-    world = World(ResourceSpec(effects=failing({"old": 1}), policy=ONCE), voters=ONE)
-    world.level = level
-    with world:
-        leader = world.active_leader()
-        world.submit(leader, "old", "new", lane="k", wait=Wait.COMMITTED)
-        world.advance(1)
-        world.reply(leader, "command.redrive", id="old")
-        world.advance(1)
-        assert executed(world) == order

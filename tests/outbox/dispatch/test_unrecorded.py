@@ -11,7 +11,6 @@ from fencepost.outbox.requests import AnswerStatus, SubmitRequest, Wait
 from fencepost.outbox.resource import Guarantee, QueryStatus
 from fencepost.outbox.state.codec import Command, encode
 from fencepost.outbox.state.state import EVENTS_KEPT
-from fencepost.raft.core.level import FLOOR_LEVEL
 from fencepost.raft.node.loop import RaftLoop
 from fencepost.storage.backup.forced_recovery import force_recovery, recovered_configuration
 
@@ -167,15 +166,11 @@ def test_lagging_node_does_not_report_a_redriven_command_as_still_dead():
 
 @pytest.mark.parametrize("wait", [Wait.COMMITTED, Wait.DONE])
 def test_resubmitting_a_restored_dead_letter_is_answered_as_in_doubt(wait):
-    world = World(ResourceSpec(guarantee=Guarantee.NAKED))
-    world.level = FLOOR_LEVEL
-    with world:
+    with World(ResourceSpec(guarantee=Guarantee.NAKED)) as world:
         new = lose_a_redrive(world)
         answer = world.answer(*world.submit(new, "a", wait=wait))
         status = AnswerStatus.UNKNOWN if wait is Wait.DONE else AnswerStatus.DONE
         assert (answer.status, answer.state) == (status, "in-doubt")
-        refusal = world.error(new, "command.resolve", id="a", note="absent", **{"as": "failed"})
-        assert (refusal.code, "cluster upgrade" in refusal.next_step) == ("LEVEL_TOO_LOW", True)
         world.reply(new, "command.resolve", id="a", note="found", **{"as": "done"})
         assert world.done(new, "a")[0].state == "succeeded"
 

@@ -11,7 +11,6 @@ import pydantic
 import pytest
 
 from fencepost import Outbox, Record
-from fencepost.api.handlers import levels
 from fencepost.embedded.log import service
 from fencepost.server.http import prepared
 from fencepost.transport.address import parse_address
@@ -247,14 +246,6 @@ async def test_each_rebuild_of_a_delivery_has_new_ids():
             await http.post("resources/totals/resume")
             seen.append(await handled.get())
         assert ([offset for offset, _ in seen], len(set(seen))) == ([1, 1, 1], 3)
-
-
-async def test_before_the_upgrade_only_an_append_to_a_stream_is_refused(monkeypatch):
-    monkeypatch.setattr(levels, "SUPPORTED_LEVEL", 8)
-    async with served() as (_, http):
-        early, plain = await asyncio.gather(append(http, data=1, stream="s"), append(http, data=2))
-        assert (problem(early), "cluster upgrade" in early.json()["next"]) == ((409, "LEVEL_TOO_LOW"), True)
-        assert (plain.json()["offset"], await data_of(http)) == (1, [2])
 
 
 async def test_a_writer_that_disconnects_gives_its_place_back():
