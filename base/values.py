@@ -130,6 +130,11 @@ def encodable(text: str, characters_max: int | None = None) -> str:
     return text[:characters_max].encode(errors="backslashreplace").decode()
 
 
+def printable(text: str) -> str:
+    """``text`` as one line that no terminal acts on, with escapes such as ``\\x1b`` in place of :data:`UNPRINTABLE`."""
+    return text if text.isprintable() else UNPRINTABLE.sub(lambda found: ascii(found[0])[1:-1], text)
+
+
 def json_or_text(data: bytes) -> Any:
     """Decode stored bytes for display: as JSON if possible, otherwise as text, and None if empty. Never raises."""
     try:

@@ -26,7 +26,7 @@ from ..base.errors import FencepostError, NoEndpoint, NoLeader, Outcome
 from ..base.forks import handle_signal
 from ..base.settings import did_you_mean, parse_duration
 from ..client.settings import FORMATS, ClientSettings, resolve
-from .output import Renderer, drop_stdout
+from .output import Renderer, ask, drop_stdout
 
 if TYPE_CHECKING:
     from click.shell_completion import CompletionItem
@@ -106,7 +106,7 @@ class Session:
         from ..server.process.logs import configure_logging
 
         level = "debug" if server and self.settings.verbose else level
-        configure_logging(level, colored=self.render.colored(sys.stderr), server=server)
+        configure_logging(level, colored=self.render.colored(stderr=True), server=server)
 
     def deadline(self, default_s: float) -> float:
         """The monotonic time at which ``--timeout`` expires, counted from now."""
@@ -355,11 +355,11 @@ class RootGroup(FencepostGroup):
             return error.exit_code
         except click.exceptions.NoArgsIsHelpError as error:
             # A group that is called without a subcommand prints only its help.
-            click.echo(error.format_message(), err=True)
+            Renderer().remark(error.format_message())
             return UsageProblem.exit_code
         except click.UsageError as error:
             context = error.ctx.command_path if error.ctx is not None else prog_name
-            message = error.format_message().rstrip(".")
+            message = error.format_message().replace("\n\t", " ").rstrip(".")  # Click gives each choice a line.
             usage = UsageProblem(f"{message}; nothing was sent", next_step=f"{context} --help")
             error_renderer(arguments).error(usage)
             return usage.exit_code
@@ -373,7 +373,7 @@ class RootGroup(FencepostGroup):
         except Exception as error:
             # Any other exception is a bug (exit code 1).
             if "-v" in arguments or "--verbose" in arguments:
-                traceback.print_exc()
+                Renderer().remark(traceback.format_exc())
             bug = FencepostError(
                 f"{type(error).__name__}: {error}",
                 next_step="this is a bug; run it again with -v for the trace, and report both",
@@ -532,8 +532,7 @@ def confirm(action: str, *, cluster_id: str = "") -> None:
     if not at_terminal():
         raise UsageProblem(f'"{action}" has to be confirmed; nothing was changed', next_step=typed_again("--yes"))
     if not cluster_id:
-        click.confirm(f"{action}?", err=True, abort=True)
-        return
-    answer = click.prompt(f"{action}? Type the cluster's id, {cluster_id}", err=True, default="", show_default=False)
-    if answer.strip() != cluster_id:
+        if ask(f"{action}? [y/N]").lower() not in ("y", "yes"):
+            raise click.Abort
+    elif ask(f"{action}? Type the cluster's id, {cluster_id}") != cluster_id:
         raise UsageProblem("that is not the cluster's id; nothing was changed")

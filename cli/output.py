@@ -3,6 +3,9 @@
 Results go to stdout in one of four formats; JSON is the stable contract (``apiVersion``), the table
 is for people and may change. Notices, progress and errors go to stderr, as JSON lines when the
 result is JSON, so that both streams can be read by a program.
+
+Any text may come from a payload or from a target's error. So the renderer takes lines, and escapes whatever a terminal
+would act on, line breaks included.
 """
 
 import io
@@ -10,13 +13,14 @@ import json
 import os
 import sys
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from itertools import repeat
-from typing import IO, Any
+from typing import TYPE_CHECKING, Any
 
+import click
 import msgspec
 from msgspec import UNSET, Struct
 
@@ -35,7 +39,10 @@ from ..base.errors import (
     TransportError,
 )
 from ..base.replies import Token
-from ..base.values import UNPRINTABLE, ExactNumber, dumps, plain
+from ..base.values import UNPRINTABLE, ExactNumber, dumps, plain, printable
+
+if TYPE_CHECKING:
+    from rich.console import Console
 
 API_VERSION = "fencepost/v1"
 PARTLY_COMMITTED = "partly committed"
@@ -83,6 +90,10 @@ Columns = Sequence[Column | str]
 """A column can be given as its title, or as ``title=key`` if its field has another name."""
 
 
+class _Verbatim(str):
+    """Text whose control characters are ours. Whatever is built from it is a plain string, and is escaped again."""
+
+
 class Renderer:
     """Prints results and errors. After a broken pipe, output is dropped and ``closed`` is set."""
 
@@ -110,7 +121,7 @@ class Renderer:
         """
         found = list(getattr(body, rows) if isinstance(body, Struct) else body[rows]) if rows else [body]
         if self.format == "json":
-            self._out("\n".join(map(_json_escaped, dumps(_document(kind, body), indent=2).split("\n"))))
+            self._out(*map(_json_escaped, dumps(_document(kind, body), indent=2).split("\n")))
         elif self.format != "table":
             self._has_header = False
             self.follow(kind.removesuffix("List") if rows else kind, found, columns)
@@ -123,8 +134,7 @@ class Renderer:
                 for column in resolved:
                     if (value := column.read(body)) not in (None, ""):
                         self._out(f"{column.title.lower():<{width}}  {_text(value)}")
-            for line in footer:
-                self._out(line)
+            self._out(*footer)
 
     def show_text(self, kind: str, body: Document, lines: Sequence[str]) -> None:
         """Print ``lines`` if the format is table, and ``body`` in any other format."""
@@ -140,13 +150,11 @@ class Renderer:
         if not self.machine and not self._has_header:
             self._has_header = True
             [header] = self._lines([[column.title.upper()] for column in resolved])
-            self._out(header.lower().replace(" ", "_") if self.format == "tsv" else self.style(header, "1"))
+            self._out(_Verbatim(header.lower().replace(" ", "_")) if self.format == "tsv" else self.style(header, "1"))
         if self.machine:
-            lines = _json_lines([_document(kind, row) for row in rows])
+            self._out(*_json_lines([_document(kind, row) for row in rows]))
         else:
-            lines = self._lines([column.values(rows) for column in resolved])
-        if lines:
-            self._out("\n".join(lines))
+            self._out(*self._lines([column.values(rows) for column in resolved]))
 
     @contextmanager
     def listing(
@@ -168,17 +176,18 @@ class Renderer:
             elif self.format != "json":
                 self.follow(kind.removesuffix("List"), rows, own_columns or columns)
             elif rows:
-                self._out(("," if begun else opening) + "\n  " + ",\n  ".join(_json_lines(rows)), end="")
+                self._out(_Verbatim(("," if begun else opening) + "\n  " + ",\n  ".join(_json_lines(rows))), end="")
                 begun = True
 
         yield add
         if self.format == "json":
-            self._out(("\n" if begun else opening) + _json_line({"items": [], **(end or {})}).partition("[")[2])
+            closing = _json_line({"items": [], **(end or {})}).partition("[")[2]
+            self._out(*(("", closing) if begun else (opening + closing,)))
 
     def raw(self, lines: Sequence[bytes]) -> None:
         """Print each as a line, whatever the format. The bytes are unchanged, unless stdout is a terminal."""
         if sys.stdout.isatty():
-            self._out("".join(_escaped(each.decode(errors="backslashreplace")) + "\n" for each in lines), end="")
+            self._out(*(each.decode(errors="backslashreplace") for each in lines))
             return
         with self._flushed():
             sys.stdout.buffer.write(b"".join(each + b"\n" for each in lines))
@@ -186,8 +195,8 @@ class Renderer:
     def _lines(self, columns: Sequence[list[Any]]) -> list[str]:
         if self.format == "tsv":
             fields = [_mapped(_tsv, each) for each in columns]
-            fields = [_mapped(_escaped, each) for each in fields] if sys.stdout.isatty() else fields
-            return list(map("\t".join, zip(*fields, strict=True)))
+            fields = [_mapped(printable, each) for each in fields] if sys.stdout.isatty() else fields
+            return list(map(_Verbatim, map("\t".join, zip(*fields, strict=True))))
         padded = [map(str.ljust, _mapped(_text, each), repeat(12)) for each in columns]
         return list(map(str.rstrip, map("  ".join, zip(*padded, strict=True))))
 
@@ -209,7 +218,7 @@ class Renderer:
     def clear(self) -> None:
         """Clear the screen, if stdout is a terminal."""
         if self.format == "table" and sys.stdout.isatty():
-            self._out("\x1b[H\x1b[2J", end="")
+            self._out(_Verbatim("\x1b[H\x1b[2J"), end="")
 
     def _table(self, columns: Sequence[Column], rows: Sequence[Document], widths: dict[str, int]) -> None:
         """``widths`` has the titles and widths of the rows above, and is updated. Other titles get a new header."""
@@ -221,13 +230,24 @@ class Renderer:
         *front, last = cells.items() or [("", [""])]
         padded = [map(str.ljust, each, repeat(widths[title])) for title, each in front]
         head, *lines = map(str.rstrip, map("  ".join, zip(*padded, last[1], strict=True)))
-        self._out("\n".join(lines if is_continued else [self.style(head, "1"), *lines]))
+        self._out(*(lines if is_continued else [self.style(head, "1"), *lines]))
 
-    def style(self, text: str, code: str, stream: IO[str] | None = None) -> str:
-        """``text`` in an ANSI style, if colour is on."""
-        return f"\x1b[{code}m{text}\x1b[0m" if self.colored(stream or sys.stdout) else text
+    def style(self, text: str, code: str, rest: str = "", *, stderr: bool = False) -> str:
+        """A whole line: ``text`` in an ANSI style, if colour is on, and then ``rest``."""
+        if not self.colored(stderr=stderr):
+            return text + rest
+        return _Verbatim(f"\x1b[{code}m{printable(text)}\x1b[0m{printable(rest)}")
 
-    def colored(self, stream: IO[str]) -> bool:
+    def console(self, *, stderr: bool = False) -> Console | None:
+        """A console for a live display of our own figures and names, if the stream is a person's terminal."""
+        if self.machine or not (sys.stderr if stderr else sys.stdout).isatty():
+            return None
+        from rich.console import Console
+
+        return Console(stderr=stderr, no_color=not self.colored(stderr=stderr), markup=False, emoji=False)
+
+    def colored(self, *, stderr: bool = False) -> bool:
+        stream = sys.stderr if stderr else sys.stdout
         if self._color != "auto":
             return self._color == "always"
         return not os.environ.get("NO_COLOR") and stream.isatty() and os.environ.get("TERM") != "dumb"
@@ -250,7 +270,11 @@ class Renderer:
 
     def warning(self, text: str) -> None:
         """Print a warning, even with ``-q``."""
-        self._say(text, f"{self.style('warning', '33', sys.stderr)}: {text}", kind="Warning")
+        self._say(text, self.style("warning", "33", f": {text}", stderr=True), kind="Warning")
+
+    def remark(self, text: str) -> None:
+        """Print our own text of several lines, such as a help page, whatever the format."""
+        self._err(*text.splitlines())
 
     def _say(self, text: str, shown: str, kind: str, **fields: Any) -> None:
         document = {"apiVersion": API_VERSION, "kind": kind, "message": text, **fields}
@@ -261,12 +285,10 @@ class Renderer:
         explain = f"fencepost explain {error.code}"
         if self.machine:
             body = {**error.as_dict(), "explain": explain, "committed": committed(error), "exit_code": error.exit_code}
-            self._err(dumps({"apiVersion": API_VERSION, "kind": "Error", "error": body}))
+            self._err(_json_line({"apiVersion": API_VERSION, "kind": "Error", "error": body}))
             return
-        title = self.style(f"error {error.code}", "1;31", sys.stderr)
-        self._err(f"{title}: {error.message}")
-        for line in error.tried:
-            self._err(f"  {line}")
+        self._err(self.style(f"error {error.code}", "1;31", f": {error.message}", stderr=True))
+        self._err(*(f"  {line}" for line in error.tried))
         stated = "committed" in error.message or "nothing was sent" in error.message
         if not stated and _about_a_command(error):
             self._err(f"  {_COMMITTED[committed(error)]}")
@@ -277,14 +299,15 @@ class Renderer:
 
     # -- streams ------------------------------------------------------------------------------------
 
-    def _out(self, text: str, end: str = "\n") -> None:
-        if self.closed:
+    def _out(self, *lines: str, end: str = "\n") -> None:
+        if self.closed or not lines:
             return
+        text = _shown(lines, end)
         with self._flushed():
             try:
-                sys.stdout.write(text + end)
+                sys.stdout.write(text)
             except UnicodeEncodeError:  # the locale is not UTF-8, so write JSON escapes
-                sys.stdout.write("".join(each if each.isascii() else json.dumps(each)[1:-1] for each in text) + end)
+                sys.stdout.write("".join(each if each.isascii() else json.dumps(each)[1:-1] for each in text))
 
     @contextmanager
     def _flushed(self) -> Iterator[None]:
@@ -295,10 +318,20 @@ class Renderer:
             self.closed = True
             drop_stdout()
 
-    def _err(self, text: str) -> None:
+    def _err(self, *lines: str) -> None:
         with suppress(BrokenPipeError):
-            sys.stderr.write(text + "\n")
+            sys.stderr.write(_shown(lines, "\n"))
             sys.stderr.flush()
+
+
+def _shown(lines: Iterable[str], end: str) -> str:
+    return end.join([*(each if type(each) is _Verbatim else printable(each) for each in lines), ""])
+
+
+def ask(question: str) -> str:
+    """Ask on stderr, and return the answer. Raises ``click.Abort`` if the input ends."""
+    answer: str = click.prompt(printable(question), err=True, default="", show_default=False)
+    return answer.strip()
 
 
 def drop_stdout() -> None:
@@ -379,12 +412,7 @@ def _text(value: Any) -> str:
         return "yes" if value else "no"
     if isinstance(value, (dict, list)):
         value = dumps(value)
-    return _escaped(str(value))
-
-
-def _escaped(text: str) -> str:
-    """Escape newlines and terminal control sequences."""
-    return UNPRINTABLE.sub(lambda found: ascii(found[0])[1:-1], text)
+    return printable(str(value))  # The width of a column counts the escapes.
 
 
 def _document(kind: str, body: Document) -> dict[str, Any]:

@@ -1,12 +1,15 @@
 """Progress of a bulk submission: a live display on a terminal, a line every few seconds otherwise."""
 
 import asyncio
-import sys
 from contextlib import AbstractAsyncContextManager, nullcontext
+from typing import TYPE_CHECKING
 
 from ..app import in_background
 from ..output import Renderer
 from .summary import Fate, Summary
+
+if TYPE_CHECKING:
+    from rich.console import Console
 
 _REFRESH_S = 0.1
 LINE_EVERY_S = 2.0
@@ -18,8 +21,8 @@ def progress_display(
     """Show the progress in ``summary`` on stderr until the ``async with`` block ends. Silent with ``-q``."""
     if render.quiet:
         return nullcontext()
-    if sys.stderr.isatty() and not render.machine:
-        return in_background(_on_terminal(render, summary, total))
+    if console := render.console(stderr=True):
+        return in_background(_on_terminal(console, summary, total))
     return in_background(_as_lines(render, summary, total, line_every_s))
 
 
@@ -38,12 +41,10 @@ async def _as_lines(render: Renderer, summary: Summary, total: int | None, every
         )  # fmt: skip
 
 
-async def _on_terminal(render: Renderer, summary: Summary, total: int | None) -> None:
-    from rich.console import Console
+async def _on_terminal(console: Console, summary: Summary, total: int | None) -> None:
     from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
 
-    console = Console(stderr=True, no_color=not render.colored(sys.stderr))
-    columns = (BarColumn(), MofNCompleteColumn(), TimeElapsedColumn(), TextColumn("{task.description}"))
+    columns = (BarColumn(), MofNCompleteColumn(), TimeElapsedColumn(), TextColumn("{task.description}", markup=False))
     with Progress(*columns, console=console, auto_refresh=False) as progress:
         bar = progress.add_task("", total=total)
         try:

@@ -1,6 +1,5 @@
 """The demo's output: the narration, and on a terminal a live view of the cluster."""
 
-import sys
 import textwrap
 import time
 from collections.abc import Callable, Sequence
@@ -9,6 +8,7 @@ from contextlib import AbstractContextManager, nullcontext
 from rich.console import Console, RenderableType
 from rich.live import Live
 
+from ...base.values import printable
 from ..output import Renderer
 
 WIDTH = 96
@@ -73,11 +73,10 @@ class Narrator:
         if self._console is None:
             self._write(text)
         else:
-            self._console.print(text, style=style, markup=False, highlight=False, soft_wrap=True)
+            self._console.print(printable(text), style=style, highlight=False, soft_wrap=True)
 
 
 def narrator_for(render: Renderer, plain: bool) -> Narrator:
     if render.machine:  # stdout is reserved for the JSON result
         return Narrator(render.notice)
-    live = sys.stdout.isatty() and not plain
-    return Narrator(render.line, Console(no_color=not render.colored(sys.stdout)) if live else None)
+    return Narrator(render.line, None if plain else render.console())

@@ -10,6 +10,7 @@ import structlog
 from structlog.typing import EventDict, Processor
 
 from ...base.logs import LEVELS, Sink, current_route, get_logger, redirect
+from ...base.values import printable
 from .stderr import BackgroundWriter
 
 EXIT_WAIT_S = 0.8
@@ -77,11 +78,14 @@ def _processors(colored: bool) -> list[Processor]:
         return [*common, structlog.processors.JSONRenderer()]
     # Use plain tracebacks, because the default formatter prints local variables, which may hold secrets.
     console = structlog.dev.ConsoleRenderer(colors=colored, exception_formatter=structlog.dev.plain_traceback)
-    return [*common, _without_empty, console]
+    return [*common, _for_terminal, console]
 
 
-def _without_empty(_logger: Any, _method: str, event: EventDict) -> EventDict:
-    return {key: value for key, value in event.items() if value != ""}
+def _for_terminal(_logger: Any, _method: str, event: EventDict) -> EventDict:
+    """Leaves out empty fields, and escapes the others. Only a trace keeps its line breaks."""
+    shown = {key: printable(each) if isinstance(each, str) else each for key, each in event.items() if each != ""}
+    traces = shown.keys() & {"exception", "stack"}
+    return shown | {key: "\n".join(map(printable, str(event[key]).split("\n"))) for key in traces}
 
 
 class _Libraries(logging.Handler):

@@ -58,6 +58,19 @@ def test_empty_fields_appear_only_in_json() -> None:
     assert "nothing" not in line
 
 
+def test_a_terminal_gets_no_control_character_from_an_event_or_a_trace() -> None:
+    logging = """
+try:
+    raise ValueError("a\\x1b[2J")
+except ValueError:
+    structlog.get_logger().exception("b\\x9b\\n", name="c\\u202e", names=["d\\x07"])
+real.write("""
+    program = PROGRAM.replace("\nreal.write(", logging)
+    text = json.loads(run_process([sys.executable, "-c", program, "terminal"], env=environment()).stdout)[-1]
+    assert all(each in text for each in (r"a\x1b[2J", r"b\x9b\n", r"c\u202e", r"d\x07", "(most recent call last):\n"))
+    assert text.replace("\n", "").isprintable()
+
+
 def run(program, **options):
 
     return run_process([sys.executable, "-c", program], env=environment(), exits=None, **options)

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from ....api.findings import findings_of, halts_of
 from ....api.status import Status
 from ....base.holds import HELD
-from ....base.values import UNPRINTABLE, suggested
+from ....base.values import suggested
 from ....outbox.health.findings import HALTED
 from ....outbox.status import Finding, Health, HealthState, Severity, deciding
 from ....raft.reports import Pause
@@ -41,7 +41,7 @@ class Reading(NamedTuple):
 
     @property
     def title(self) -> str:
-        return f"{self.subject} {_printable(self.name)}"
+        return f"{self.subject} {self.name}"
 
     @property
     def halted(self) -> bool:
@@ -68,7 +68,7 @@ class Reading(NamedTuple):
 
     @property
     def open_decisions(self) -> list[str]:
-        return [_printable(each.message) for each in self.findings if each.severity is Severity.ATTENTION]
+        return [each.message[:_ERROR_LENGTH_MAX] for each in self.findings if each.severity is Severity.ATTENTION]
 
     @property
     def label(self) -> str:
@@ -88,7 +88,7 @@ class Reading(NamedTuple):
         if self.cause and self.halted:
             return f"failing, because {self.cause.message}"
         if not self.defined:
-            return _printable(self.headline.message) if self.headline else self.progress
+            return self.headline.message[:_ERROR_LENGTH_MAX] if self.headline else self.progress
         if (health := self.health) is None:
             return f"unknown: {self.why_unknown}"
         text = f"{health.state} since {render.time(health.since_ns)}"
@@ -106,20 +106,16 @@ class Reading(NamedTuple):
             if health.next_try_ns:
                 facts.append(f"next try {render.time(health.next_try_ns)}")
             if facts:
-                yield "; ".join(facts)
+                yield "  " + "; ".join(facts)
         if self.pause:
-            yield f"to continue, run:  {suggested('resource resume', self.name)}"
+            yield f"  to continue, run:  {suggested('resource resume', self.name)}"
         elif self.cause and self.cause.remedy:
-            yield f"remedy: {_remedy(self.cause)}"
+            yield from _remedy_lines("  remedy: ", self.cause)
 
 
-def _remedy(finding: Finding) -> str:
-    text = UNPRINTABLE.sub(" ", finding.remedy)
-    return text.replace("; ", "\n    ") if finding.cause in _WITH_STEPS else text
-
-
-def _printable(text: str) -> str:
-    return UNPRINTABLE.sub(" ", text[:_ERROR_LENGTH_MAX])
+def _remedy_lines(lead: str, finding: Finding) -> list[str]:
+    first, *steps = finding.remedy.split("; ") if finding.cause in _WITH_STEPS else [finding.remedy]
+    return [f"{lead}{first}".removesuffix(":  "), *(f"    {step}" for step in steps)]
 
 
 def _why_unknown(status: Status) -> str:
@@ -164,7 +160,7 @@ def trouble_lines(readings: list[Reading], render: Renderer) -> Iterator[str]:
     for each in readings:
         if each.cause:
             yield f"{each.title}: {each.summary(render)}"
-            yield from (f"  {line}" for line in each.details(render))
+            yield from each.details(render)
 
 
 def finding_lines(readings: list[Reading], *, remedies: bool = False) -> Iterator[str]:
@@ -173,8 +169,8 @@ def finding_lines(readings: list[Reading], *, remedies: bool = False) -> Iterato
         shown = reading.headline if remedies else reading.cause
         for each in reading.findings:
             if each.message not in _ECHOES and (each is not shown or (remedies and each.remedy)):
-                what = "remedy" if each is shown else _printable(each.message)
-                yield f"{reading.title}: {what}:  {_remedy(each)}".removesuffix(":  ")
+                what = "remedy" if each is shown else each.message[:_ERROR_LENGTH_MAX]
+                yield from _remedy_lines(f"{reading.title}: {what}:  ", each)
 
 
 def status_lines(status: Status, render: Renderer) -> Iterator[str]:

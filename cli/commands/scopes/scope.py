@@ -104,4 +104,4 @@ def resign(session: Session, scope: str, dry_run: bool) -> None:
 )
 @click.argument("server", type=click.Choice(["postgres", "redis"]))
 def script(session: Session, server: str) -> None:
-    click.echo(scripts.POSTGRES if server == "postgres" else scripts.REDIS)
+    session.render.raw((scripts.POSTGRES if server == "postgres" else scripts.REDIS).encode().split(b"\n"))

@@ -19,4 +19,4 @@ def completion(session: Session, shell: str) -> None:
     if kind is None:
         raise UsageProblem(f"no completion for {shell!r}; the shells are {', '.join(_SHELLS)}; nothing was sent")
     root = click.get_current_context().find_root().command
-    click.echo(kind(root, {}, "fencepost", "_FENCEPOST_COMPLETE").source())
+    session.render.raw(kind(root, {}, "fencepost", "_FENCEPOST_COMPLETE").source().encode().split(b"\n"))

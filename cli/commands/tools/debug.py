@@ -9,7 +9,7 @@ from pathlib import Path
 import click
 
 from ...app import FencepostCommand, UsageProblem, current_session
-from ...output import Column
+from ...output import Column, Renderer
 
 EXIT_BAD = 8
 STEPS = 30
@@ -43,8 +43,8 @@ def storage_workload(directory: Path, seed: int, steps: int, thread: bool) -> No
 
     if directory.exists() and (not directory.is_dir() or any(directory.iterdir())):
         raise UsageProblem(f"{directory} is not an empty directory; nothing was done", next_step="name a missing one")
-    # click.echo flushes each line. That matters because the tool reading the output may kill this process at once.
-    live_on(directory, seed, steps, click.echo, threaded=thread)
+    # The renderer flushes each line. That matters because the tool reading the output may kill this process at once.
+    live_on(directory, seed, steps, Renderer().line, threaded=thread)
 
 
 @click.command(

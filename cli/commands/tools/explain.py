@@ -31,8 +31,9 @@ def explain(session: Session, code: str | None) -> None:
         raise NotFound(f"no error code {code!r}{did_you_mean(known, EXPLANATIONS)}", next_step="fencepost explain")
     found = describe(known)
     lines = [
-        f"{render.style(known, '1')}: {found['title']}",
+        render.style(known, "1", f": {found['title']}"),
         f"outcome {found['outcome']}, exit code {found['exit_code']}",
-        *("\n" + textwrap.fill(part, 96, break_on_hyphens=False) for part in found["text"].split("\n\n")),
     ]
+    for part in found["text"].split("\n\n"):
+        lines += ["", *textwrap.wrap(part, 96, break_on_hyphens=False)]
     render.show_text("Explanation", found, lines)

@@ -103,6 +103,7 @@ def _explain(render: Renderer, row: dict[str, Any], *, verbose: bool) -> None:
     """Explain a verdict on stderr, so that stdout keeps one line per file."""
     for explanation in row["explanations"]:
         if verbose:
-            render.notice("\n".join(f"  {line}" for line in explanation["text"]))
+            for line in explanation["text"]:
+                render.notice(f"  {line}")
         elif explanation["verdict"] == "unknown":
             render.notice(f"  {explanation['text'][0]}; --steps N lets it search for longer")

@@ -1,0 +1,99 @@
+"""No text that the command line prints can act on a terminal, and data on a pipe stays exact."""
+
+import io
+import json
+import re
+import sys
+
+import click
+import pytest
+
+from fencepost.base.errors import CommandFailed
+from fencepost.cli.demo.narrator import narrator_for
+from fencepost.cli.output import Renderer, ask
+
+FOREIGN = "Zoë\x1b[2J\x9b1m\r\n\x07\x7f\u202e[red]:bell:"
+SHOWN = r"Zoë\x1b[2J\x9b1m\r\n\x07\x7f\u202e[red]:bell:"
+ROW = {"name": FOREIGN}
+
+
+class Stream(io.TextIOWrapper):
+    def __init__(self, *, is_terminal):
+        super().__init__(io.BytesIO(), "utf-8", newline="", write_through=True)
+        self.isatty = lambda: is_terminal
+
+
+def printed(monkeypatch, write, *, is_terminal, **settings):
+    stream = Stream(is_terminal=is_terminal)
+    with monkeypatch.context() as patch:
+        patch.setattr(sys, "stdout", stream)
+        patch.setattr(sys, "stderr", stream)
+        write(Renderer(**settings))
+    return stream.buffer.getvalue().decode()
+
+
+def listed(render):
+    with render.listing("RowList", ["name"]) as add:
+        add([ROW])
+
+
+RESULTS = {
+    "record": lambda render: render.show("Row", ROW, ["name"]),
+    "table": lambda render: render.show("RowList", {"items": [ROW]}, ["name"], rows="items"),
+    "text": lambda render: render.show_text("Row", ROW, [FOREIGN]),
+    "listing": listed,
+}
+MESSAGES = {
+    "notice": lambda render: render.notice(FOREIGN),
+    "warning": lambda render: render.warning(FOREIGN),
+    "error": lambda render: render.error(CommandFailed(FOREIGN)),
+    "tried": lambda render: render.error(CommandFailed("failed", tried=[FOREIGN])),
+    "next step": lambda render: render.error(CommandFailed("failed", next_step=FOREIGN)),
+}
+LINES = {
+    "footer": lambda render: render.show("Row", {}, [], footer=[FOREIGN]),
+    "line": lambda render: render.line(FOREIGN),
+    "styled": lambda render: render.line(render.style(FOREIGN, "1")),
+    "after a style": lambda render: render.line(render.style("a", "1") + FOREIGN),
+    "narration": lambda render: narrator_for(render, plain=False).act(FOREIGN),
+}
+WRITES = RESULTS | MESSAGES | LINES
+
+
+@pytest.mark.parametrize("color", ["always", "never"])
+@pytest.mark.parametrize("is_terminal", [True, False])
+@pytest.mark.parametrize("name", WRITES)
+def test_foreign_text_is_shown_with_escapes(monkeypatch, name, is_terminal, color):
+    text = printed(monkeypatch, WRITES[name], is_terminal=is_terminal, color=color)
+    assert SHOWN in text
+    assert re.sub(r"\x1b\[[0-9;]+m|\n", "", text).isprintable()
+
+
+@pytest.mark.parametrize("format", ["json", "jsonl"])
+@pytest.mark.parametrize("name", RESULTS | MESSAGES)
+def test_json_is_exact_and_has_no_control_character(monkeypatch, name, format):
+    text = printed(monkeypatch, WRITES[name], is_terminal=True, format=format)
+    assert json.dumps(FOREIGN) in json.dumps(json.loads(text))
+    assert text.replace("\n", "").isprintable()
+
+
+def test_data_is_exact_on_a_pipe_and_escaped_on_a_terminal(monkeypatch):
+    def raw(render):
+        render.raw([FOREIGN.encode()])
+
+    assert printed(monkeypatch, raw, is_terminal=False) == FOREIGN + "\n"
+    assert printed(monkeypatch, raw, is_terminal=True) == SHOWN + "\n"
+
+    def tsv(render):
+        render.show("Row", {"a": "x\x1by", "b": 1}, ["a", "b"])
+
+    assert printed(monkeypatch, tsv, is_terminal=False, format="tsv") == "a\tb\nx\x1by\t1\n"
+    assert printed(monkeypatch, tsv, is_terminal=True, format="tsv") == "a\tb\nx\\x1by\t1\n"
+
+
+def test_a_question_is_escaped(monkeypatch, capsys):
+    monkeypatch.setattr(sys, "stdin", io.StringIO(" yes\n"))
+    assert ask(FOREIGN) == "yes"
+    assert SHOWN in "".join(capsys.readouterr())
+    with pytest.raises(click.Abort):
+        ask("Again?")
