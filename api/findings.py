@@ -4,28 +4,35 @@ from collections.abc import Container, Sequence
 
 from msgspec.structs import replace
 
+from ..base.holds import HELD
 from ..base.settings import format_duration
 from ..base.values import encodable
-from ..outbox.health.findings import by_severity
+from ..outbox.health.findings import HALTED, by_severity
 from ..outbox.health.node_facts import NodeFacts
 from ..outbox.health.nodes import SEEN_BY_OTHERS, of_reports, remedy_for_silence
 from ..outbox.status import Finding, Severity
+from ..raft.core.messages import Stalled
 from .status import ConfigurationStatus, Disk, RetentionWanted, StateDigest, Status, Timing, Tls, retention_text
 
 PROBLEMS_MAX, TEXT_LENGTH_MAX = 20, 2000
 """These keep a node's report to its peers small."""
 DESCRIPTORS_CHECK = "descriptors"
 """The name of a readiness check that is listed only while the node cannot open files."""
-LAGS = "its state machine is over"
-"""The reason in a ``node-stalled`` finding begins with these words if the member's state machine only lags. The finding
-has no field that distinguishes this from a member without a usable state."""
 _NEEDS_A_PERSON = ("node", Severity.ATTENTION)
 _ONLY_IN_REPORTS = frozenset({"replay-differs", "overruled", "shrink-failed"})
 """The causes of findings whose facts are in a node's reports to its peers, but not in its ``Status``."""
 
 
 def findings_of(status: Status) -> list[Finding]:
-    return [_with_cause_of_silence(each, status.history.conflicts) for each in status.findings or ()]
+    return [_with_cause_of_silence(_with_fields(each), status.history.conflicts) for each in status.findings or ()]
+
+
+def _with_fields(finding: Finding) -> Finding:
+    """Release 0.9.0 gives ``member``, ``only_lags`` and ``echo`` only in the words of the message."""
+    if finding.cause == "node-stalled" and not finding.member:
+        member, _, reason = finding.message.partition(" is stalled: ")
+        return replace(finding, member=member, only_lags=Stalled(reason, 0, False, False).only_lags)
+    return replace(finding, echo=True) if finding.message in (HALTED, HELD) else finding
 
 
 def _with_cause_of_silence(finding: Finding, refused: Container[str], running: Container[str] = ()) -> Finding:
@@ -41,15 +48,15 @@ def halts_of(status: Status) -> list[Finding]:
     return [each for each in status.findings or () if (each.cause, each.severity) == ("disagreement", Severity.FAILING)]
 
 
-def stalls_in(status: Status) -> dict[str, str]:
-    """The members whose machine applies nothing or lags, each with the reason."""
-    found = (each.message.partition(" is stalled: ") for each in status.findings or () if each.cause == "node-stalled")
-    return {node: reason for node, _, reason in found}
+def stalls_in(status: Status) -> dict[str, Finding]:
+    """The findings about the members whose machine applies nothing or lags."""
+    return {each.member: each for each in findings_of(status) if each.cause == "node-stalled"}
 
 
 def stateless_in(status: Status) -> dict[str, str]:
-    """The stalled members that have no usable state. A member that only lags or is loading is left out."""
-    return {node: reason for node, reason in stalls_in(status).items() if not reason.startswith(LAGS)}
+    """The stalled members that have no usable state, each with the reason. One that is loading is left out."""
+    stalls = stalls_in(status).items()
+    return {node: each.message.removeprefix(f"{node} is stalled: ") for node, each in stalls if not each.only_lags}
 
 
 def findings_of_all(nodes: Sequence[Status]) -> list[Finding]:

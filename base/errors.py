@@ -12,7 +12,7 @@ Every error says whether the operation may have happened (docs/lifecycle.md), wh
 are stable; ``fencepost explain CODE`` describes each.
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from enum import StrEnum
 from typing import Any, ClassVar
 
@@ -330,6 +330,12 @@ class NoEndpoint(ClientError):
     code = "NO_ENDPOINT"
     outcome = Outcome.RETRY
     exit_code = 3
+    _failures: Mapping[str, BaseException | None] = {}
+    """Why the last connection or request to each address has failed. The command line's advice depends on it."""
+
+    def _after(self, failures: Mapping[str, BaseException | None]) -> NoEndpoint:
+        self._failures = failures
+        return self
 
 
 class NoLeader(ClientError):
@@ -529,13 +535,15 @@ class TooManyFollowers(ClientError):
 class LogRewound(ClientError):
     """The log lacks a record that the caller has already read, or a restore has taken the caller's cursor back.
 
-    ``last`` is the log's last offset, or the version of the stream that was read.
+    ``last`` is the log's last offset, or the version of the stream that was read. ``cursor`` names the cursor
+    that a restore has taken back, if that is the cause.
     """
 
     code = "LOG_REWOUND"
     outcome = Outcome.REFUSED
     exit_code = 6
     last: int
+    cursor = ""
 
     @classmethod
     def _at(cls, passed: int, last: int, stream: str = "") -> LogRewound:

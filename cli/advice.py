@@ -5,11 +5,11 @@ from __future__ import annotations
 import glob
 import shlex
 import tomllib
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from ..base.errors import FencepostError, NoLeader
+from ..base.errors import NoEndpoint, NoLeader
 from ..base.settings import read_file_text
 from ..transport.address import is_machine_name
 from .app import current_session
@@ -19,15 +19,14 @@ if TYPE_CHECKING:
 
 SURVEY_S = 1.0
 """How long a command that has found no leader may go on, to find out which voters are missing."""
-_REFUSED, _UNANSWERED = "connection refused", "no answer"
 
 
-def advise(error: FencepostError, endpoints: Sequence[str], folders: Iterable[Path]) -> None:
+def advise(error: NoEndpoint | NoLeader, endpoints: Sequence[str], folders: Iterable[Path]) -> None:
     """Replace the next step of ``error`` if nodes must be started. ``folders`` may hold their configuration files."""
     if isinstance(error, NoLeader):
         step = way_to_a_leader(_view_for(error), folders)
     else:
-        step = _way_to_a_node(error.tried, endpoints, folders)
+        step = _way_to_a_node(error._failures, endpoints, folders)
     error.next_step = step or error.next_step
 
 
@@ -54,13 +53,12 @@ def way_to_a_leader(view: ClusterView, folders: Iterable[Path]) -> str:
     return way_to_a_majority(view)
 
 
-def _way_to_a_node(tried: Sequence[str], endpoints: Sequence[str], folders: Iterable[Path]) -> str:
+def _way_to_a_node(failures: Mapping[str, object], endpoints: Sequence[str], folders: Iterable[Path]) -> str:
     """Without any answer the members are unknown, and so is the size of a majority."""
-    answers = dict(line.split("  ", 1) for line in tried if "  " in line)
-    if not all(answers.get(address, "").startswith((_REFUSED, _UNANSWERED)) for address in endpoints):
+    if not all(isinstance(failures.get(address), ConnectionRefusedError | TimeoutError) for address in endpoints):
         return ""
     silent = f"{len(endpoints)} of {len(endpoints)} endpoints do not answer"
-    if not (down := [address for address in endpoints if answers[address].startswith(_REFUSED)]):
+    if not (down := [address for address in endpoints if isinstance(failures[address], ConnectionRefusedError)]):
         return f"{silent}. Look for a frozen process, a stopped machine or a cut network"
     file = next((path for path, _, node in _node_files(folders) if node.get("client") in down), None)
     if any(map(is_machine_name, down)):

@@ -44,13 +44,13 @@ class RetryingCall:
             async with asyncio.timeout(self.timeout_s):
                 return await self._ask(endpoint)
         except TimeoutError as error:
-            raise self._timed_out([endpoint.line()]) from error
+            raise self._timed_out([endpoint.line()], {address: error}) from error
         except _NoReply as error:
             cause = endpoint.busy or NoEndpoint(
                 f"{address} could not be reached: {endpoint.last_status}",
                 tried=[endpoint.line()],
                 next_step="start the node, or check the address",
-            )
+            )._after({address: endpoint.failure})
             raise self._failure(cause) from error
 
     async def to_any(self) -> Any:
@@ -66,7 +66,7 @@ class RetryingCall:
                         if not isinstance(error, _NoReply) and error is not endpoint.refusal:
                             raise
         except TimeoutError as error:
-            raise self._timed_out(endpoints.tried()) from error
+            raise self._timed_out(endpoints.tried(), endpoints.failures()) from error
         raise self._failure(self._unreachable())
 
     async def to_leader(self) -> Any:
@@ -121,9 +121,10 @@ class RetryingCall:
         tried = cause.tried or self.engine.endpoints.tried()
         return after_unknown(OutcomeUnknown(message, tried=tried, next_step="fencepost status"), cause)
 
-    def _timed_out(self, tried: list[str]) -> FencepostError:
+    def _timed_out(self, tried: list[str], failures: dict[str, BaseException | None]) -> FencepostError:
         message = f"no endpoint answered {self.method} within {self.timeout_s:g} s"
-        return self._failure(NoEndpoint(message, tried=tried, next_step="fencepost status, or allow more time"))
+        error = NoEndpoint(message, tried=tried, next_step="fencepost status, or allow more time")
+        return self._failure(error._after(failures))
 
     def _unreachable(self) -> FencepostError:
         if self.engine.closed:

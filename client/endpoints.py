@@ -129,6 +129,9 @@ class Endpoints:
         refusal = self.refusal() if not self.any_up or (self.named and self.named.refusal) else None
         return refusal if refusal and refusal.exit_code == TlsFailed.exit_code else None
 
+    def failures(self) -> dict[str, BaseException | None]:
+        return {each.address: each.failure for each in self}
+
     def tried(self) -> list[str]:
         """The ``tried`` list of an error: one line for each endpoint that was configured or contacted."""
         return [e.line() for e in self._by_address.values() if e.listed or e.last_status != "not tried"]

@@ -137,6 +137,7 @@ class Endpoint:
         self.link: ClientLink | None = None
         self.last_status = "not tried"
         """The last response or failure, as shown in the ``tried`` list of an error."""
+        self.failure: BaseException | None = None
         self.refusal: HandshakeRefused | None = None
         self.busy: Busy | None = None
         """Set if the node refused the last connection for lack of capacity."""
@@ -187,7 +188,7 @@ class Endpoint:
                 self.link = task.result()
                 self.backoff.reset()
                 self.not_before_ns = 0
-                self.refusal = self.busy = None
+                self.failure = self.refusal = self.busy = None
                 self.last_status = "up"
             finished(self, error)
 
@@ -196,7 +197,7 @@ class Endpoint:
 
     def failed(self, error: BaseException) -> None:
         self.probed_term = None
-        self.failures += 1
+        self.failure, self.failures = error, self.failures + 1
         self.busy = error if isinstance(error, Busy) else None
         self.refusal = error if isinstance(error, HandshakeRefused) else None
         self.last_status = ("refused: " if self.refusal else "") + describe_failure(error)

@@ -177,7 +177,7 @@ def no_endpoint(
             f"no endpoint could be reached {how_long}{consequence}",
             tried=endpoints.tried(),
             next_step="start a node, or check --endpoints",
-        )
+        )._after(endpoints.failures())
     )
 
 

@@ -81,14 +81,12 @@ class ClientSettings:
 
     def credentials(self) -> Credentials:
         """Raises :class:`TlsFailed`."""
-        from ..transport.tls.credentials import Credentials
+        from ..transport.tls.credentials import Credentials, TokenFileUnusable
 
         files = {"ca": self.ca, "cert": self.cert, "key": self.key, "token_file": self.token_file}
         try:
             return Credentials(**files, token=self.access_token, insecure=self.insecure)
-        except TlsFailed as error:
-            if "the token file" not in error.message:
-                raise
+        except TokenFileUnusable as error:
             named = f"the token file ({self.sources['token_file']})"
             raise TlsFailed(error.message.replace("the token file", named)) from None
 

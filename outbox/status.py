@@ -60,7 +60,8 @@ class Finding(Struct, frozen=True):
 
     `subject` is `resource`, `source`, `node`, `cluster`, `log`, `cursor` or `delivery`, and `name` says which. `cause`
     is a short word for programs, such as `stalled` or `dead`; docs/reference/health.md lists them all. `command` is the
-    id of the command that the finding is about, if there is one.
+    id of the command that the finding is about, if there is one. A `node-stalled` finding names its `member`, and says
+    whether that has a usable state and `only_lags`. An `echo` merely follows from a halt or a hold.
     """
 
     subject: str
@@ -70,6 +71,9 @@ class Finding(Struct, frozen=True):
     message: str
     remedy: str = ""
     command: str = ""
+    member: str = ""
+    only_lags: bool = False
+    echo: bool = False
 
     @property
     def state(self) -> HealthState:

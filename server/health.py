@@ -131,7 +131,7 @@ class HealthMonitor(LoopObserver):
         )
         self._nodes.add_to(facts)
         if (verdicts := self._verdicts) is not None:
-            facts.stalled_nodes = {node: report.reason for node, report in sorted(verdicts.stalls.reports().items())}
+            facts.stalled_nodes = dict(sorted(verdicts.stalls.reports().items()))
             facts.stranded, facts.unmet_switch = verdicts.stranded(), verdicts.gate.unmet_switch()
             facts.machine, facts.machine_version = verdicts.lookahead.record, verdicts.gate.version
         return facts

@@ -22,8 +22,8 @@ FOUNDING_QUIET_NS = 3 * SECOND
 
 def refuse_second_cluster(directory: DataDirectory) -> None:
     """Raise :class:`ClusterExists` if the directory's node has given up founding a cluster."""
-    if founders.gave_up(reason := directory.identity.excluded):
-        raise founders.cluster_exists(directory.node_id, reason)
+    if refusal := founders.refusal_behind(directory.node_id, directory.identity.excluded):
+        raise refusal
 
 
 def may_found(origin: str) -> bool:
@@ -83,9 +83,9 @@ class HistoryKeeper(LoopObserver):
             self._directory.record_history(history.origin, history.excluded)
         except StorageError as error:
             loop.fail(error)
-        if founders.gave_up(history.excluded):
+        if refusal := founders.refusal_behind(self._directory.node_id, history.excluded):
             # Stop, since no cluster has this node as a member. An excluded member stays up, so that `status` shows it.
-            loop.fail(founders.cluster_exists(self._directory.node_id, history.excluded))
+            loop.fail(refusal)
         elif history.excluded:
             loop.step_down("excluded")
         if disconnect:

@@ -9,6 +9,7 @@ and closes them at once, so it borrows from some descriptors that the node has s
 
 import os
 import resource
+import sqlite3
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -79,8 +80,8 @@ def _is_doubtful(error: BaseException) -> bool:
     """Whether a library has failed in a way that a shortage would explain, without giving the system's error."""
     if getattr(error, "sqlite_errorcode", 0) & 0xFF in (_SQLITE_READONLY, _SQLITE_CANTOPEN):
         return True
-    # The loader of shared libraries passes its reason on as text.
-    return any(isinstance(each, str) and os.strerror(EMFILE) in each for each in error.args)
+    # The loader of shared libraries gives its reason only as text, which ``import``, ctypes and SQLite pass on.
+    return isinstance(error, ImportError | OSError | sqlite3.Error) and os.strerror(EMFILE) in str(error.args)
 
 
 def shortage_behind(error: BaseException) -> OSError | None:

@@ -240,6 +240,14 @@ def unwrap(data: bytes) -> tuple[bytes, list[str] | None]:
     return data, None
 
 
+def was_not_replayed(error: str) -> bool:
+    """Whether a proposal was abandoned for its replay. Entries and reports have no field for that.
+
+    The application's own errors cannot pass for this, because they are stored behind the name of their class.
+    """
+    return error.startswith(NOT_REPLAYED)
+
+
 def encode_names(enqueued: Sequence[Enqueued]) -> str:
     """The entry's time and then the ids, each on a line. A default id is a tab, and a cancellation is empty."""
     index, time_ns = enqueued[0].index, enqueued[0].time_ns

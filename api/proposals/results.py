@@ -10,7 +10,7 @@ from ...base.errors import (
     ProposalRejected,
     ResultLost,
 )
-from .envelope import NOT_REPLAYED, ApplyResult, Status
+from .envelope import ApplyResult, Status, was_not_replayed
 
 IF_FORGOTTEN = "read the state before proposing it again, because its id may have been forgotten"
 """The advice for a caller whose proposal had an unknown outcome, and whose id expired before the retry."""
@@ -28,7 +28,7 @@ def error_for(applied: ApplyResult) -> FencepostError:
     if applied.status == Status.RESULT_LOST:
         when = f"at index {applied.index}" if applied.index else "before"
         return ResultLost(f"applied {when}, but {applied.reason}")
-    if applied.status == Status.ABANDONED and applied.reason.startswith(NOT_REPLAYED):
+    if applied.status == Status.ABANDONED and was_not_replayed(applied.reason):
         return ProposalAbandoned(
             f"nothing was changed, because {applied.reason}",
             next_step="propose it again, with the same id; if that fails too, correct the program",

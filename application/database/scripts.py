@@ -27,6 +27,8 @@ from . import roles
 MUST_NOT_COMMIT = "a handler must not commit or roll back"
 _FORBID_COMMIT = f"DECLARE fencepost CURSOR WITH HOLD FOR SELECT current_setting('{MUST_NOT_COMMIT}')"
 """PostgreSQL executes the query of such a cursor at the commit. It fails, so no commit succeeds while it is open."""
+UNDEFINED_OBJECT = "42704"
+"""The SQLSTATE of that failure."""
 ALLOW_COMMIT = "CLOSE fencepost"
 NO_SUCH_CURSOR = "34000"
 """The SQLSTATE with which ``ALLOW_COMMIT`` fails if the handler's SQL has ended the transaction."""

@@ -33,6 +33,10 @@ if TYPE_CHECKING:
 _SQLALCHEMY = ("Session", "Connection", "AsyncSession", "AsyncConnection")
 
 
+class CommitRefusedError(RuntimeError):
+    """A handler has tried to end its transaction through the driver."""
+
+
 class Transaction:
     """A transaction on ``connection``. It ends with ``stack``: in a rollback after an exception, else in a commit."""
 
@@ -170,13 +174,13 @@ class Transaction:
         try:
             result = await resolved(handler(*arguments, self.connection))
             if self._is_sqlalchemy and not self.connection.in_transaction():
-                raise RuntimeError(MUST_NOT_COMMIT)
+                raise CommitRefusedError(MUST_NOT_COMMIT)
             if self._session and self._session.must_flush:
                 await resolved(self.connection.flush())
             return result
         except sqlite3.DatabaseError as error:
             if getattr(error, "sqlite_errorcode", 0) == sqlite3.SQLITE_AUTH:
-                raise RuntimeError(MUST_NOT_COMMIT) from error
+                raise CommitRefusedError(MUST_NOT_COMMIT) from error
             raise
         finally:
             self._lent = False
@@ -260,7 +264,7 @@ class Transaction:
 
     def _refuse_commit_of_handler(self) -> None:
         if self._lent:
-            raise RuntimeError(MUST_NOT_COMMIT)
+            raise CommitRefusedError(MUST_NOT_COMMIT)
 
     def _withhold_result(self, connection: Any) -> None:
         if not self._recorded:
@@ -341,5 +345,8 @@ def _is_idle(driver: Any) -> bool:
 
 def _explains_a_rollback(error: BaseException) -> bool:
     """Whether the error itself accounts for the rollback: a refused commit, or a disk that fails under SQLite."""
-    code = primary_code(error.__cause__ or error)
-    return code in (sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR) or MUST_NOT_COMMIT in printable(error)
+    cause = error.__cause__ or error
+    if scripts.sqlstate(error) == scripts.UNDEFINED_OBJECT:  # Only the object's name tells that this is our guard.
+        return MUST_NOT_COMMIT in printable(error)
+    is_refused = isinstance(error, CommitRefusedError) or isinstance(cause, CommitRefusedError)
+    return is_refused or primary_code(cause) in (sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR)

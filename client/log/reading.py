@@ -145,7 +145,7 @@ def cursor_restored(name: str, last: int) -> LogRewound:
         f"cursor {name!r} is from before a restore, so its consumer may have handled records that are lost",
         next_step=f"after fencepost explain {LogRewound.code}:  {suggested('cursor confirm', name)}",
     )
-    error.last = last
+    error.last, error.cursor = last, name
     return error
 
 

@@ -131,7 +131,8 @@ class Log[T](LogClient[T]):
         except Exception as error:  # A custom codec may raise anything.
             raise CommandInvalid(
                 f"a record does not fit the log's type of record: {short_text(error)}",
-                next_step="give the client the type or codec that the nodes have",
+                next_step="give the client the type or codec that the nodes have; on the command line, give JSON with "
+                "--format msgpack, or the exact bytes with --format base64",
             ) from error
 
 

@@ -13,9 +13,6 @@ from .batches import BATCH_RESULT_BYTES
 
 _LOG = get_logger("fencepost.embedding")
 
-TOO_LARGE = "its entry is too large"
-"""The reason for refusing a proposal begins with these words if its recorded entry would not fit in the log."""
-
 
 class Trial(NamedTuple):
     proposals: Sequence[bytes]
@@ -28,6 +25,8 @@ class Trial(NamedTuple):
     has_time: Callable[[], bool]
     keeps: bool = False
     """Whether other voters will replay the entries, so that this node may commit the trial in place of its replay."""
+    on_too_large: Callable[[str], None] = lambda _: None
+    """Gets the reason for refusing a proposal whose recorded entry would not fit in the log."""
 
     @property
     def migration(self) -> int:
@@ -89,7 +88,8 @@ def run_trial(applier: ProposalApplier[Any, Any], machine: Engine, trial: Trial)
 
 def _too_large(head: tuple[bytes, int, int, int, int], size: int, trial: Trial) -> Recorded:
     reason = (
-        f"{TOO_LARGE}: with its SQL, result and commands it has {size} bytes, "
+        f"its entry is too large: with its SQL, result and commands it has {size} bytes, "
         f"and the limit is {trial.entry_bytes_max} bytes; divide it"
     )
+    trial.on_too_large(reason)
     return Recorded(*head, int(Status.ABANDONED) if trial.migration else REJECTED, b"", reason, b"", ())

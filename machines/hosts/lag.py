@@ -2,9 +2,9 @@
 
 from collections import deque
 
-from ...api.findings import LAGS
 from ...base.logs import get_logger
 from ...base.units import SECOND
+from ...raft.core.messages import LAGS
 from ...raft.node.apply.staging import Condition, Phase
 from ...raft.node.loop import RaftLoop
 from ...raft.node.observers import LoopObserver

@@ -6,7 +6,7 @@ No clock and no I/O.
 from collections.abc import Collection, Iterable, Mapping
 from typing import NamedTuple
 
-from ...api.proposals.envelope import NOT_REPLAYED
+from ...api.proposals.envelope import was_not_replayed
 from ...raft.core.configuration import Configuration
 from ...raft.core.quorum import VoteResult, quorum_value, vote_result
 from ...raft.node.apply.verdicts import Abandoned, Scan, Split
@@ -171,7 +171,7 @@ def _on_tie(tally: Tally, index: int, camps: list[Camp], failed: Camp, voted: Ca
         verdict = Split(f"{subject_of(index, tally.scans)} differs on {sides}")
     # If a sound voter cannot replay a recorded entry, abandon the entry, unless a caller may have its result already.
     sound = [each for node, each in failed.items() if node not in unverified and not each.is_edited]
-    if not shown and (refusing := [each for each in sound if each.failure.error.startswith(NOT_REPLAYED)]):
+    if not shown and (refusing := [each for each in sound if was_not_replayed(each.failure.error)]):
         verdict = _abandoned(refusing)
     # An absent voter is awaited only for the first tie, so that a program that always differs keeps running.
     missing = outstanding | silent.difference(tally.slow)

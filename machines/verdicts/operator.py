@@ -7,7 +7,6 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from ...api.findings import LAGS
 from ...api.machine import (
     AbandonedEntry,
     AdmittedProgram,
@@ -173,7 +172,7 @@ class MachineCalls:
         if not (held := [each.node for each in members if each.node in changed and each.stalled]):
             return records
         voters = [each for each in members if each.node in raft.configuration.voters and each.connected]
-        if sound := [each.node for each in voters if not each.stalled or each.stalled.startswith(LAGS)]:
+        if sound := [each.node for each in voters if each.node not in verdicts.stateless()]:
             raise WrongState(
                 f"the replay differs on {', '.join(held)}, but not on {', '.join(sound)}, so they would disagree",
                 next_step=f"start the earlier release there, or copy the state:  fencepost machine keep {sound[0]}",

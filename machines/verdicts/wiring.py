@@ -3,7 +3,6 @@
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
 
-from ...api.findings import LAGS
 from ...api.handlers.transfer import TransferCalls
 from ...base.errors import Busy
 from ...outbox.health.facts import Stranded
@@ -115,7 +114,7 @@ class Verdicts:
 
     def stateless(self) -> dict[str, str]:
         """The members that have no usable state, each with the reason. One that only lags has a state."""
-        return {node: each.reason for node, each in self.stalls.reports().items() if not each.reason.startswith(LAGS)}
+        return {node: each.reason for node, each in self.stalls.reports().items() if not each.only_lags}
 
     def stranded(self) -> Stranded | None:
         """None unless this leader waits for a copy of the state that no connected voter can give."""

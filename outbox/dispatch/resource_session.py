@@ -100,10 +100,8 @@ class ResourceSession:
         self.claim_refused = False
         self.last_error = self.redacted_error = ""
         """The first is for the status, and the second for logs, findings and probes."""
-        self.blocked = False
-        """Whether the resource must not be used, for example because the feature level is too low. It is then not
-        claimed.
-        """
+        self.blocked: Cause | None = None
+        """Why the resource must not be used, as when the feature level is too low. It is then not claimed."""
         self._reloaded = False
         """The session was created by a reload, and has neither become active nor failed yet."""
         self._backlog_watch = BacklogWatch(name, context.machine, managed.definition.dispatch.limits)
@@ -158,9 +156,9 @@ class ResourceSession:
         _LOG.info("resource active", **self._log_fields)
         return True
 
-    def block(self, reason: str, remedy: str) -> None:
-        self.blocked, self.last_error = True, f"{reason}; {remedy}"
-        self.redacted_error = self.last_error
+    def block(self, cause: Cause) -> None:
+        reason, remedy = self.blocked = cause
+        self.last_error = self.redacted_error = f"{reason}; {remedy}"
         self.dispatcher.health.note_error(reason, reason, remedy, self._context.node_loop.cluster_time_ns())
         self._reloaded = False
         self.enter(ActivationState.FENCING)
@@ -169,7 +167,7 @@ class ResourceSession:
         _LOG.warning("resource_blocked", resource=self.name, reason=self.last_error)
 
     def unblock(self) -> None:
-        self.blocked, self.last_error, self.redacted_error = False, "", ""
+        self.blocked, self.last_error, self.redacted_error = None, "", ""
         self.claim()
 
     def revoke(self) -> None:

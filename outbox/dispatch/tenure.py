@@ -220,8 +220,8 @@ class Tenure:
         closed = self._context.gate_closed
         for session in self._sessions.values():
             if closed and closed is not MOMENTARY:
-                if not (session.blocked and session.last_error.startswith(closed.message)):
-                    session.block(closed.message, closed.remedy)
+                if session.blocked != closed:
+                    session.block(closed)
             elif session.blocked:
                 session.unblock()
 

@@ -4,6 +4,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from ...raft.core.messages import Stalled
 from ...raft.node.apply.verdicts import MachineRecord
 from ...raft.reports import Clocks, Pause
 from ..state.record import CommandRecord
@@ -186,8 +187,8 @@ class Facts:
     """For each source or fence that contradicts the log: subject, name, message, remedy, and whether work is halted."""
     lost_effects: Mapping[str, Cause] = field(default_factory=dict)
     contradictions: Collection[Contradiction] = ()
-    stalled_nodes: Mapping[str, str] = field(default_factory=dict)
-    """The reason why a member applies no entries, by node."""
+    stalled_nodes: Mapping[str, Stalled] = field(default_factory=dict)
+    """The reports of the members that apply no entries or lag."""
     stranded: Stranded | None = None
     unmet_switch: tuple[str, str] | None = None
     """Why the cluster has not switched to ``apply_on="leader"`` although all members ask for it, and the remedy."""

@@ -64,7 +64,7 @@ HALTED = "the cluster has halted"
 def without_echoes(findings: list[Finding]) -> list[Finding]:
     """A halt makes every resource and source unavailable. Only the disagreement itself says why, and what to do."""
     halts = {each.message for each in findings if each.cause == "disagreement" and each.severity is Severity.FAILING}
-    brief = partial(replace, message=HALTED, remedy="")
+    brief = partial(replace, message=HALTED, remedy="", echo=True)
     return [brief(each) if each.cause != "disagreement" and each.message in halts else each for each in findings]
 
 
@@ -169,8 +169,9 @@ def _refuses(name: str, resource: ResourceFacts, facts: Facts) -> bool:
 
 def known_causes(facts: Facts) -> Iterator[Finding]:
     found = partial(Finding, "cluster", facts.cluster_id)
-    for node, reason in facts.stalled_nodes.items():
-        yield found(Severity.DEGRADED, "node-stalled", f"{node} is stalled: {reason}", remedy_for_stall(facts))
+    for node, stall in facts.stalled_nodes.items():
+        message, remedy = f"{node} is stalled: {stall.reason}", remedy_for_stall(facts)
+        yield found(Severity.DEGRADED, "node-stalled", message, remedy, member=node, only_lags=stall.only_lags)
     if facts.strangers:
         message = f"it has only one member: naming {', '.join(facts.strangers)} as peers adds no members"
         yield found(Severity.NOTICE, "peers-not-members", message, "fencepost explain CLUSTER_EXISTS")

@@ -148,6 +148,10 @@ class StateDigest(NamedTuple):
         return 0
 
 
+LAGS = "its state machine is over"
+"""How a ``Stalled`` frame says that its sender only lags. Release 0.9.0 refuses a frame with a further field."""
+
+
 class Stalled(NamedTuple):
     """The sender applies no entries, or lags. It repeats this while that lasts. Handled outside the core."""
 
@@ -160,6 +164,11 @@ class Stalled(NamedTuple):
     """Whether an earlier process of the sender had that entry, and so may have applied it."""
     stopping: bool
     """Whether the sender stops, because the entry fails on every voter."""
+
+    @property
+    def only_lags(self) -> bool:
+        """Whether the sender has a usable state. No text of the application can stand at the start of ``reason``."""
+        return self.reason.startswith(LAGS)
 
     @property
     def term(self) -> int:

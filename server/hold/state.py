@@ -66,7 +66,7 @@ class Hold(Permits, LoopObserver):
         if not self.hold:
             return self._drill.amend(found)
         own = Finding("cluster", self._directory.cluster_id, Severity.FAILING, "held", _EXPLAINED, how_to_release())
-        parts = [Finding(*part, Severity.FAILING, "held", HELD) for part in self._drill.parts()]
+        parts = [Finding(*part, Severity.FAILING, "held", HELD, echo=True) for part in self._drill.parts()]
         return [own, *parts, *filter(_is_independent, found)]
 
 

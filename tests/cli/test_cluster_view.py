@@ -20,7 +20,8 @@ from .nodes import CLUSTER, THREE, Cluster, unused_address
 from .running import run, run_json
 from .statuses import peers, status_maker
 
-REFUSED, FROZEN = NoEndpoint("connection refused"), NoEndpoint("no answer within 2 s")
+REFUSED = NoEndpoint("connection refused")._after({"a:1": ConnectionRefusedError()})
+FROZEN = NoEndpoint("no answer within 2 s")._after({"a:1": TimeoutError()})
 SILENT = {"subject": "node", "name": "n3", "severity": "attention", "cause": "silent", "message": "n3 is silent"}
 
 
@@ -171,7 +172,7 @@ def test_left_over_endpoints_do_not_count_against_the_majority(node):
 
 
 def test_if_no_endpoint_reacts_nobody_is_told_to_start_a_node():
-    error = NoEndpoint("no node", tried=["a:1  no answer in time", "b:1  no answer in time"])
+    error = NoEndpoint("no node")._after({"a:1": TimeoutError(), "b:1": TimeoutError()})
     advise(error, ["a:1", "b:1"], [])
     assert error.next_step.startswith("2 of 2 endpoints do not answer. Look for a frozen process")
 

@@ -15,7 +15,7 @@ from fencepost.cli.advice import way_to_a_leader
 from fencepost.cli.commands.health.cluster_view import ClusterView
 from fencepost.cli.commands.health.leadership import leader_of, require_leader
 from fencepost.cli.commands.health.status import show, summarise
-from fencepost.cli.commands.health.status_notes import member_lines, warnings
+from fencepost.cli.commands.health.status_notes import member_lines, node_notes, warnings
 from fencepost.cli.output import Renderer
 
 from .nodes import LEDGER, THREE, TOKEN, Cluster, unused_address
@@ -131,6 +131,12 @@ def test_without_a_leader_the_advice_fits_the_voters(node: MakeStatus, states: s
         require_leader(ClusterView(answers))
     assert way_to_a_leader(ClusterView(answers), []) in ("", raised.value.next_step)
     assert re.fullmatch(advice, raised.value.next_step)
+
+
+def test_a_resources_error_is_shown_whatever_words_it_begins_with(node: MakeStatus) -> None:
+    status = node("n1", "leader", 5, "n1")
+    status.resources["ledger"].last_error = "the cluster is held by the bank"
+    assert list(node_notes(status, [])) == ["ledger: the cluster is held by the bank"]
 
 
 def test_status_shows_both_foundings(node: MakeStatus) -> None:

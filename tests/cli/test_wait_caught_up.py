@@ -10,6 +10,7 @@ from fencepost.api.status import HistoryStatus
 from fencepost.cli.commands.health.wait import CaughtUp
 from fencepost.outbox.health.facts import Facts
 from fencepost.outbox.health.findings import assess
+from fencepost.raft.core.messages import Stalled
 
 
 @dataclass
@@ -25,7 +26,8 @@ class Nodes:
 
     async def ask(self, request):
         member = Member("n2", "voter", False, "", True, self.match, 0, self.now - self.heard_at)
-        status = {"history": HistoryStatus(), "findings": assess(Facts(stalled_nodes=self.reported))}
+        stalls = {node: Stalled(reason, 0, True, False) for node, reason in self.reported.items()}
+        status = {"history": HistoryStatus(), "findings": assess(Facts(stalled_nodes=stalls))}
         return SimpleNamespace(commit_index=self.commit, members=[member], node_id="n3", confirmed=True, **status)
 
     async def look(self):

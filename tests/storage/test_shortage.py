@@ -119,4 +119,4 @@ def test_error_without_a_number_counts_only_while_descriptors_are_short():
     assert not any(map(shortage_behind, errors))
     with exhausted():
         assert all(map(shortage_behind, errors))
-        assert not shortage_behind(ValueError("the application's own"))
+        assert not shortage_behind(ValueError(f"the application's own: {os.strerror(errno.EMFILE)}"))

@@ -29,6 +29,10 @@ if TYPE_CHECKING:  # At run time this import would load structlog, which is slow
 TOKEN_LENGTH_MAX = 1024
 
 
+class TokenFileUnusable(TlsFailed):
+    """The token file cannot be read, or is empty."""
+
+
 class Credentials:
     """The ``credentials`` of a :class:`Client` or :class:`SyncClient`. Raises :class:`TlsFailed` for unusable files.
 
@@ -103,11 +107,11 @@ def _read_token(path: Path) -> str:
     try:
         data = path.read_bytes()
     except OSError as error:
-        raise TlsFailed(f"cannot read the token file: {error.strerror}") from None
+        raise TokenFileUnusable(f"cannot read the token file: {error.strerror}") from None
     # Windows PowerShell redirects output as UTF-16.
     if token := _checked(data.decode("utf-16" if data.startswith(BOM_UTF16_LE) else "utf-8", errors="replace")):
         return token
-    raise TlsFailed("the token file is empty")
+    raise TokenFileUnusable("the token file is empty")
 
 
 class NodeCredentials(Credentials):

@@ -44,19 +44,22 @@ def is_older(origin: str, *, has_log: bool, than: str) -> bool:
 
 def refusal(node_id: str, members: tuple[str, ...], founder: str) -> ClusterExists:
     """The error with which a member of the older cluster refuses a new founder."""
-    fault = _OTHER_PEERS if founder in members else "naming peers adds no members to it"
+    was_member = founder in members
+    fault = _OTHER_PEERS if was_member else "naming peers adds no members to it"
     reason = f"{_EXISTS}: {node_id} belongs to it, its members are {', '.join(members)}, and {fault}"
-    return cluster_exists(founder, reason)
+    return _cluster_exists(founder, reason, was_member=was_member)
 
 
-def gave_up(excluded: str) -> bool:
-    """Whether a node is excluded because of such a refusal."""
-    return excluded.startswith(_EXISTS)
+def refusal_behind(founder: str, excluded: str) -> ClusterExists | None:
+    """The refusal for which a node is excluded, if that is the cause. Its identity file keeps only the message."""
+    if not excluded.startswith(_EXISTS):
+        return None
+    return _cluster_exists(founder, excluded, was_member=excluded.endswith(_OTHER_PEERS))
 
 
-def cluster_exists(founder: str, reason: str) -> ClusterExists:
+def _cluster_exists(founder: str, reason: str, *, was_member: bool) -> ClusterExists:
     join = "join=True, or join = true under [cluster]"
-    if _OTHER_PEERS in reason:
+    if was_member:
         start = f"start it with the first voters as its peers or, if it was added later, with {join}"
     else:
         start = f"start it with {join}, and add it with `fencepost member add {founder} HOST:PORT` or add_member()"

@@ -52,6 +52,11 @@ class NodeView:
         return message.replace("no endpoint answered status", "no answer")
 
     @property
+    def cause(self) -> BaseException | None:
+        """The system's error that has kept this client from the node."""
+        return next(iter(self.answer._failures.values()), None) if isinstance(self.answer, NoEndpoint) else None
+
+    @property
     def label(self) -> str:
         return f"{self.node} ({self.address})" if self.node and self.address else self.node or self.address
 

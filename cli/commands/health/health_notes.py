@@ -7,9 +7,7 @@ from msgspec.structs import replace
 
 from ....api.findings import findings_of, halts_of
 from ....api.status import Status
-from ....base.holds import HELD
 from ....base.values import suggested
-from ....outbox.health.findings import HALTED
 from ....outbox.status import Finding, Health, HealthState, Severity, deciding
 from ....raft.reports import Pause
 from ...output import Renderer
@@ -18,8 +16,6 @@ from . import log_notes
 _ERROR_LENGTH_MAX = 600
 _WITH_STEPS = ("disagreement", "lost-effects", "held")
 """The causes whose remedies have several steps. Each step gets a line, so that its command can be copied."""
-_ECHOES = (HALTED, HELD)
-"""The messages of findings that are only a consequence of a halt or a hold."""
 _OF_LOG = ("log", "cursor", "delivery")
 """These subjects can have the name of a resource or of the cluster, so a name alone does not identify them."""
 
@@ -46,7 +42,7 @@ class Reading(NamedTuple):
     @property
     def halted(self) -> bool:
         """Whether the subject fails only because of a halt or a hold, which another subject's finding explains."""
-        return self.cause is not None and self.cause.message in _ECHOES
+        return self.cause is not None and self.cause.echo
 
     @property
     def cause(self) -> Finding | None:
@@ -168,7 +164,7 @@ def finding_lines(readings: list[Reading], *, remedies: bool = False) -> Iterato
     for reading in readings:
         shown = reading.headline if remedies else reading.cause
         for each in reading.findings:
-            if each.message not in _ECHOES and (each is not shown or (remedies and each.remedy)):
+            if not each.echo and (each is not shown or (remedies and each.remedy)):
                 what = "remedy" if each is shown else each.message[:_ERROR_LENGTH_MAX]
                 yield from _remedy_lines(f"{reading.title}: {what}:  ", each)
 

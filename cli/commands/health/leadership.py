@@ -110,7 +110,7 @@ def require_answer(view: ClusterView) -> None:
             "no node could be reached; nothing was sent",
             tried=_tried(view),
             next_step="check --endpoints, and that the nodes run",
-        )
+        )._after({each.address: each.cause for each in view.nodes})
 
 
 def require_leader(view: ClusterView) -> LeaderView:
@@ -195,7 +195,7 @@ def is_beyond_starting(view: ClusterView) -> bool:
 
 def hangs(node: NodeView | None) -> bool:
     """Whether a request got no reaction at all. A machine without the node's process would have refused it."""
-    return node is not None and node.failure.startswith("no answer")
+    return node is not None and isinstance(node.cause, TimeoutError)
 
 
 def way_to_a_majority(view: ClusterView) -> str:

@@ -7,7 +7,6 @@ from ....api.cluster import Election
 from ....api.findings import best_informed, halts_of
 from ....api.method import to_wire
 from ....api.status import MachineVersion, SourceStatus, Status
-from ....base.holds import HELD
 from ....base.values import suggested
 from ....outbox.health.nodes import span_text
 from ....outbox.status import BlockedLane, Finding, ResourceStatus
@@ -41,13 +40,12 @@ def node_notes(status: Status, findings: Sequence[Finding]) -> Iterator[str]:
         yield f"first election waits for {', '.join(status.history.awaited)}"
     if status.stalled:
         yield f"stalled: {status.stalled}"
-    if halts := tuple(each.message for each in halts_of(status)):
+    if is_halted := bool(halts_of(status)):
         yield "halted"
-    if any(each.cause == "held" for each in status.findings or ()):
+    if is_held := any((each.subject, each.cause) == ("cluster", "held") for each in status.findings or ()):
         yield "held"
-    for name, each in status.resources.items():
-        if each.last_error and not each.last_error.startswith((*halts, HELD)):
-            yield f"{name}: {each.last_error}"
+    if not (is_halted or is_held):  # Either would be the error of every resource.
+        yield from (f"{name}: {each.last_error}" for name, each in status.resources.items() if each.last_error)
     own = (each for each in findings if (each.subject, each.name) == ("node", status.node_id))
     yield from (_text_of(each) for each in own if each.cause in _IN_TABLE)
     yield from (f"{name}: not defined here, and {count} waiting for it" for name, count in status.undefined.items())

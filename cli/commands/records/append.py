@@ -13,7 +13,7 @@ from ....base.operation_ids import new_operation_id
 from ....outbox.state.codec import OPERATION_ID_BYTES_MAX
 from ...app import Session, UsageProblem, run_async, subcommand, typed_again
 from ...input_files import open_source, read_payload, text_chunks
-from .formats import format_option, to_record, with_format_hint
+from .formats import format_option, to_record
 from .lines import ID_SUFFIX_BYTES, Job, append_lines
 
 HELP = """Append each argument as a record, and print the offset of the last. They stay together, and are appended all
@@ -96,7 +96,7 @@ def append(
         except FencepostError as error:
             if error.outcome is Outcome.UNKNOWN:
                 error.next_step = again
-            raise with_format_hint(error, format_) from None
+            raise
         render.show_text("Append", {"id": identity, "offset": offset, "records": len(records)}, [str(offset)])
 
     with ExitStack() as stack:

@@ -6,7 +6,7 @@ from typing import Any
 import click
 from msgspec import DecodeError, msgpack
 
-from ....base.errors import CommandInvalid, FencepostError
+from ....base.errors import CommandInvalid
 from ....base.values import ExactNumber, InvalidValue, parse, plain
 
 format_option = click.option(
@@ -53,11 +53,3 @@ def from_record(data: bytes, format_: str) -> tuple[str, Any]:
     except ValueError, TypeError, DecodeError, RecursionError:
         pass  # ``suppress`` would cost more than the conversion of most records.
     return "base64", base64.b64encode(data).decode()
-
-
-def with_format_hint(error: FencepostError, format_: str) -> FencepostError:
-    """Suggest a ``--format`` if a record has the wrong type. The node's own advice is meant for Python programs."""
-    if isinstance(error, CommandInvalid) and "type of record" in error.message:
-        typed = "correct the record" if format_ == "msgpack" else "give JSON with --format msgpack"
-        error.next_step = f"{typed}, or the exact bytes with --format base64"
-    return error

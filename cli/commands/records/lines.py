@@ -19,7 +19,7 @@ from ....client.log.sending import Sender
 from ...app import Session
 from ...input_files import RECORD_CHARACTERS_MAX, TOO_LONG
 from ...output import PARTLY_COMMITTED
-from .formats import to_record, with_format_hint
+from .formats import to_record
 
 BATCH_LINES_MAX = 1000
 ID_SUFFIX_BYTES = 20
@@ -67,7 +67,7 @@ async def append_lines(session: Session, chunks: Iterator[str], job: Job, format
             error.message = f"{run.progress(unknown=unknown or reused)}: {error.message}"
             if run.records:
                 error.add_note(PARTLY_COMMITTED)
-            raise with_format_hint(error, format_) from None
+            raise
     render.notice(f"records appended: {run.records - run.replayed:,}; by an earlier run: {run.replayed:,}")
     body = {"id": job.identity, "offset": run.offset, "records": run.records, "replayed": run.replayed}
     render.show_text("LineAppend", body, [str(run.offset)] if run.offset else [])

@@ -13,7 +13,6 @@ from random import Random
 from traceback import format_exception_only
 from typing import Any
 
-from ....api.findings import LAGS
 from ....base.errors import FencepostError
 from ....raft.core.events import Role
 from ....testing.embedded.cluster import Cluster
@@ -227,7 +226,7 @@ class Fleet(Cluster[Any]):
                     for each in findings:
                         # A node that was cut off while an entry waited for its verdict really lags, and reports that
                         # when it returns. This is no false alarm.
-                        is_back = each.message.startswith(tuple(f"{name} is stalled: {LAGS}" for name in was_cut_off))
+                        is_back = each.only_lags and each.member in was_cut_off
                         if each.cause in CAUSES and not is_back:
                             self._alarm(each.cause, each.message)
                     choice = re.search(r"so choose among (\w+)", " ".join(each.remedy for each in findings))

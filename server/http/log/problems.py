@@ -45,7 +45,7 @@ def log_problem(error: FencepostError, *, cursor: str = "") -> HttpAnswer:
             error.next_step = f"to do without the deleted records, begin anew with start={error.first}{saving}"
             return error_answer(error, first=error.first)
         case LogRewound():
-            if cursor and error.message.startswith("cursor "):  # Only a restored cursor is helped by confirming it.
+            if error.cursor:  # Only a restored cursor is helped by confirming it.
                 error.next_step = f"undo what the lost records have caused, and then {route}/confirm"
             else:
                 error.next_step = "undo what the lost records have caused, and read again from an earlier position"

@@ -14,8 +14,6 @@ const BLOCKED_BECAUSE = {
   retrying: "is being retried",
 };
 
-/** The messages of the findings that merely follow from a halt or a hold. */
-const ECHOES = ["the cluster has halted", "the cluster is held"];
 const SUBJECTS = {
   resource: "", source: "Source ", node: "Node ", cluster: "Cluster ", log: "Log ", cursor: "Cursor ",
   delivery: "Delivery ",
@@ -83,8 +81,8 @@ function* answers({ nodes, leader, findings }) {
 
 /** The node has made the findings. The page only gives them links. */
 function* healthFindings({ leader, findings, resources, sources }) {
-  for (const { subject, name, severity, cause, message, remedy, command } of findings) {
-    if (cause === "starting" || ECHOES.includes(message)) continue;
+  for (const { subject, name, severity, cause, message, remedy, command, echo } of findings) {
+    if (cause === "starting" || echo) continue;
     const who = [SUBJECTS[subject],
       subject === "resource" && cause === "undefined" ? link(name, "commands", { resource: name }) : code(name)];
     const card = { resource: resources, source: sources }[subject]?.find((each) => each.name === name);

@@ -16,7 +16,7 @@ from ....api.proposals.envelope import decode_recorded
 from ....base.errors import ConfigurationError
 from ....machines.applying.applier import Orders, own_bytes
 from ....machines.applying.program import RULES_VERSION
-from ....machines.applying.trials import TOO_LARGE, Trial, run_trial
+from ....machines.applying.trials import Trial, run_trial
 from ....machines.hosts.disk.state import DiskApplier
 from ....raft.core.options import Options
 from ..factories import make_machine
@@ -135,6 +135,9 @@ class DiskRun:
         limit, orders = Options().entry_bytes_max, Orders(rules=RULES_VERSION, on_leader=True)
         trial = Trial([script.entries[number - 1]], number, 1, script.time_at(number), orders, limit, lambda: True)
 
+        def refuse(reason: str) -> None:
+            raise StateMachineFaulty(f"{script.name(number)} cannot be recorded, because {reason}")
+
         def run_twice() -> bytes:
             # Run the entry directly first, because a trial keeps only an error's text and not its cause. Running it
             # twice is allowed, since a leader may do that too.
@@ -144,10 +147,8 @@ class DiskRun:
             (adapter.applied, adapter.version), adapter.rejects = before, True
             if adapter.enqueued:
                 adapter.ids = script.ids_at(number - 1)
-            [entry] = run_trial(adapter, self._machine, trial)
+            [entry] = run_trial(adapter, self._machine, trial._replace(on_too_large=refuse))
             adapter.rejects = False
-            if (recorded := decode_recorded(entry)) and recorded.reason.startswith(TOO_LARGE):
-                raise StateMachineFaulty(f"{script.name(number)} cannot be recorded, because {recorded.reason}")
             return entry
 
         return self._thread.call("apply()", run_twice)

@@ -300,6 +300,17 @@ async def test_the_error_says_that_a_handler_must_not_end_its_transaction(bank, 
     assert "must not commit or roll back" in (await outcome_of(resource, attempt("a"))).error
 
 
+@using("postgres:psycopg2", "postgres:asyncpg")
+async def test_the_words_of_an_error_do_not_hide_what_a_handler_wrote_after_its_own_rollback(bank):
+    def script(context, payload, connection):
+        yield execute(connection, "ROLLBACK")
+        yield from pay(context, payload, connection)
+        raise RuntimeError("a handler must not commit or roll back")
+
+    outcome = await outcome_of(await bank.resource(script), attempt("a"))
+    assert (outcome.status, bank.payments()) == (AttemptStatus.DOUBT, ["a"])
+
+
 async def test_a_result_that_cannot_be_stored_becomes_null(bank):
     def script(*arguments):
         yield from pay(*arguments)

@@ -13,6 +13,7 @@ import pytest_asyncio
 from fencepost import Client, Command, NoLeader, OperationIdExpired, OperationIdReused, PermissionDenied, Wait
 from fencepost.base.errors import CommandInvalid
 from fencepost.outbox.requests import Answer, AnswerStatus
+from fencepost.raft.core.messages import Stalled
 from fencepost.server.http import backend, commands
 from fencepost.transport.http import connection as http_connection
 
@@ -83,10 +84,11 @@ async def test_repeat_of_a_waiting_request_shares_its_answer_or_gets_409(http, m
 
 
 async def test_the_findings_for_the_page_do_not_refer_to_the_status(http, monkeypatch):
-    facts, stalled = http.node.health._facts, {"n2": "it cannot apply entry 7"}
+    facts, stalled = http.node.health._facts, {"n2": Stalled("it cannot apply entry 7", 7, False, False)}
     monkeypatch.setattr(http.node.health, "_facts", lambda: dataclasses.replace(facts(), stalled_nodes=stalled))
     [found] = [each for each in (await http.get("/v1/cluster")).json()["findings"] if each["cause"] == "node-stalled"]
     assert found["remedy"].startswith("if it is catching up, wait; otherwise read its log")
+    assert (found["member"], found["only_lags"]) == ("n2", False)
 
 
 async def test_a_failure_to_forward_leaves_an_earlier_attempt_unknown(http, monkeypatch):

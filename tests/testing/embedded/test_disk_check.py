@@ -308,6 +308,18 @@ def test_a_statement_that_every_node_would_refuse_is_not_taken_for_a_rejection()
         check(partial(in_sqlite, migrations=["ALTER TABLE stock ADD note", trigger]))
 
 
+def test_a_proposal_is_too_large_by_its_size_and_not_by_the_words_of_its_rejection():
+    def apply(db, context, command):
+        if command == "refused":
+            raise ProposalRejected("its entry is too large for the shelf")
+        db.execute("INSERT INTO notes VALUES (?)", ["x" * command])
+
+    machine = partial(SqliteMachine, schema="CREATE TABLE notes (text)", apply=apply)
+    check(machine, examples=[1, "refused", 2])
+    with pytest.raises(StateMachineFaulty, match="proposal 1 cannot be recorded, because its entry is too large"):
+        check(machine, examples=[1_000_000 + 48_500])
+
+
 def test_a_migration_that_reads_the_date_is_found():
     with pytest.raises(StateMachineFaulty, match="date, after the migration to version 2 state"):
         check(partial(in_sqlite, migrations=[stamp]), earlier={1: EXAMPLES}, other_processes=True)
