@@ -2,6 +2,7 @@
 
 import os
 import pickle
+import random
 import threading
 import time
 from contextlib import contextmanager, nullcontext, suppress
@@ -312,12 +313,13 @@ def test_a_proposal_is_too_large_by_its_size_and_not_by_the_words_of_its_rejecti
     def apply(db, context, command):
         if command == "refused":
             raise ProposalRejected("its entry is too large for the shelf")
-        db.execute("INSERT INTO notes VALUES (?)", ["x" * command])
+        db.execute("INSERT INTO notes VALUES (?)", [random.Random(1).randbytes(command)])
+        return "x" * min(command, 500_000)
 
     machine = partial(SqliteMachine, schema="CREATE TABLE notes (text)", apply=apply)
     check(machine, examples=[1, "refused", 2])
     with pytest.raises(StateMachineFaulty, match="proposal 1 cannot be recorded, because its entry is too large"):
-        check(machine, examples=[1_000_000 + 48_500])
+        check(machine, examples=[(16 << 20) - 100_000])
 
 
 def test_a_migration_that_reads_the_date_is_found():
