@@ -129,18 +129,33 @@ if forget_before ~= '' then
 end
 
 -- 3. Redis does not roll back, so an effect of several commands saves what it changes and undoes it after a failure.
+-- A copy holds all that a key of these types has. That of another need not, as with the rules of a time series.
+local COPIED = {string = true, hash = true, list = true, set = true, zset = true, stream = true}
+
+-- When each of the fields expires, or nil if the server does not tell. A server without the command has no such expiry.
+local function expiries(key, fields)
+  local times = redis.pcall('HPEXPIRETIME', key, 'FIELDS', #fields, unpack(fields))
+  if not times.err then return times end
+  return string.find(times.err, 'Unknown .*command') and {} or nil
+end
+
+-- Returns the function that undoes the command, or nil if it is not known how to.
 local function note(words)
   local name, key = words[1], words[2]
   if READ[name] then return function() end end
   local kind = redis.call('TYPE', key).ok
   if kind == 'none' then return function() redis.call('DEL', key) end end
+  if not COPIED[kind] then return nil end
   if HASH[name] and kind == 'hash' and #words > 2 then
     local fields = {}
     for place = 3, #words, 2 do fields[#fields + 1] = words[place] end
-    local before = redis.call('HMGET', key, unpack(fields))
-    return function()
-      for place, field in ipairs(fields) do
-        if before[place] then redis.call('HSET', key, field, before[place]) else redis.call('HDEL', key, field) end
+    local before, times = redis.call('HMGET', key, unpack(fields)), expiries(key, fields)
+    if times then
+      return function()
+        for place, field in ipairs(fields) do
+          if before[place] then redis.call('HSET', key, field, before[place]) else redis.call('HDEL', key, field) end
+          if (times[place] or 0) > 0 then redis.call('HPEXPIREAT', key, times[place], 'FIELDS', 1, field) end
+        end
       end
     end
   end
@@ -182,11 +197,15 @@ end
 local function run(commands)
   local replies, undo, exact = {}, {}, true
   for place, words in ipairs(commands) do
+    local reply
     if place < #commands then
       local noted, back = pcall(note, words)
       undo[place] = noted and back
+      if noted and not back then
+        reply = {err = 'step ' .. place .. ' could not be undone, because of the type of its key; make it the last'}
+      end
     end
-    local reply = redis.pcall(unpack(words))
+    reply = reply or redis.pcall(unpack(words))
     if type(reply) == 'table' and reply.err then
       for back = place - 1, 1, -1 do
         if not (undo[back] and pcall(undo[back])) then

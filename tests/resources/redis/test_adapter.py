@@ -306,6 +306,60 @@ async def test_an_effect_whose_last_command_fails_leaves_nothing(redis: RedisSer
     assert before != after or first[0] == "PERSIST"
 
 
+def needs(server: RedisServer, command: str) -> None:
+    if command.lower() not in server.call("ACL", "CAT", "write"):
+        pytest.skip(f"this server has no {command}")
+
+
+@pytest.mark.parametrize("denied", ["", "-hpexpiretime"])
+@pytest.mark.parametrize(
+    "first",
+    [
+        "HSET hash f 2 g 2 new 2",
+        "HSETNX hash f 2",
+        "HINCRBY hash f 5",
+        "HINCRBYFLOAT hash f 0.5",
+        "HDEL hash f",
+        "DEL hash",
+    ],
+)
+async def test_an_undo_keeps_the_expiry_of_a_hash_and_of_its_fields(own_server, first, denied):
+    def state():
+        fields = own_server.call("HPEXPIRETIME", "hash", "FIELDS", 3, "f", "g", "new")
+        return own_server.call("HGETALL", "hash"), own_server.call("PEXPIRETIME", "hash"), fields
+
+    needs(own_server, "HEXPIRE")
+    own_server.call("HSET", "hash", "f", "1", "g", "1")
+    own_server.call("HEXPIRE", "hash", 1000, "FIELDS", 1, "f")
+    own_server.call("EXPIRE", "hash", 2000)
+    own_server.call("SET", "word", "abc")
+    before = state()
+    own_server.call("ACL", "SETUSER", "default", denied or "+@all")
+    (outcome,) = await run(own_server, {"credit": [first.split(), ["INCR", "word"]]}, attempt("a"))
+    own_server.call("ACL", "SETUSER", "default", "+@all")
+    assert (outcome.status, state()) == (FAILED, before)
+
+
+async def test_an_undo_keeps_the_groups_and_the_last_id_of_a_stream(redis: RedisServer) -> None:
+    redis.call("XADD", "stream", "1-1", "f", "v")
+    redis.call("XGROUP", "CREATE", "stream", "group", "0")
+    redis.call("XREADGROUP", "GROUP", "group", "reader", "STREAMS", "stream", ">")
+    before = redis.dump("stream")
+    commands = [["XADD", "stream", "*", "f", "w"], ["XTRIM", "stream", "MAXLEN", "0"], ["INCR", "stream"]]
+    (outcome,) = await run(redis, {"credit": commands}, attempt("a"))
+    assert (outcome.status, redis.dump("stream")) == (FAILED, before)
+
+
+async def test_a_key_of_an_unknown_type_is_changed_only_by_the_last_step(redis):
+    needs(redis, "ARSET")
+    redis.call("ARSET", "array", 0, "a")
+    steps = [["INCR", "count"], ["DEL", "array"]]
+    (outcome,) = await run(redis, {"credit": [*steps, ["INCR", "count"]]}, attempt("a"))
+    assert (outcome.status, "step 2 could not be undone" in outcome.error) == (FAILED, True)
+    assert (redis.call("GET", "count"), redis.call("TYPE", "array")) == (None, "array")
+    assert (await run(redis, {"credit": steps}, attempt("a")))[0].status is SUCCEEDED
+
+
 async def test_the_result_of_an_effect_is_the_replies_of_its_redis_commands(redis: RedisServer) -> None:
     effects = {
         "many": [
