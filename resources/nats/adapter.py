@@ -42,6 +42,10 @@ Servers before 2.11 report this case as a duplicate with sequence number 0.
 """
 _STORE_FAILED = 10077
 """JetStream's error code for a full stream, and for an I/O error after which the message may have been stored."""
+_UNSYNCED = (
+    "NATS acknowledges a message before it syncs, so a crash can lose it, unless the server has "
+    "`sync_interval: always`; if it has, set assume_durable = true"
+)
 
 
 class NatsResource(LocalFenceAdapter):
@@ -56,7 +60,7 @@ class NatsResource(LocalFenceAdapter):
 
     def __init__(self, settings: Settings, cluster_id: str, environment: Mapping[str, str]) -> None:
         super().__init__(settings.name, settings.effects, cluster_id, settings.concurrency)
-        self._stream = settings.stream
+        self._stream, self._assume_durable = settings.stream, settings.assume_durable
         # NATS may negotiate TLS whether the URL starts with nats:// or tls://.
         tls = settings.client_tls(self.name, encrypted=True)
         url = settings.address(environment)
@@ -142,14 +146,12 @@ class NatsResource(LocalFenceAdapter):
             for effect, each in self._templates.items()
             if not self._covers(each.pattern)
         }
-        durable = (config["storage"], config["retention"]) == ("file", "limits")
-        self.guarantee_reason = (
-            ""
-            if durable
-            else (
-                f"with {config['storage']} storage and {config['retention']} retention, a server restart can forget ids"
-            )
-        )
+        risks = [] if self._assume_durable else [_UNSYNCED]
+        if config.get("persist_mode", "default") != "default":
+            risks = [f"with persist_mode {config['persist_mode']}, the stream acknowledges messages before it syncs"]
+        if (kept := (config["storage"], config["retention"])) != ("file", "limits"):
+            risks.append("with {} storage and {} retention, a server restart can forget ids".format(*kept))
+        self.guarantee_reason = "; ".join(risks)
 
     def _covers(self, subject: str) -> bool:
         return any(overlaps(subject, each) for each in self._subjects)

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from ...base.settings import DURATION, NAME, TEXT, count, setting
+from ...base.settings import BOOL, DURATION, NAME, TEXT, count, setting
 from ...base.units import SECOND
 from ...outbox.resource import Guarantee, Resource
 from ..common.shared_settings import ServerSettings
@@ -33,6 +33,9 @@ class Settings(ServerSettings, TlsSettings):
     example_url = "nats://host:4222"
 
     stream: str = setting("stream", NAME, "an existing JetStream stream")
+    assume_durable: bool = setting(
+        "assume_durable", BOOL, "assume that the servers have `sync_interval: always`", default=False
+    )
     concurrency: int = setting("concurrency", count(1, 1000), "requests at once", default=16)
     answer_timeout_ns: int = setting("answer_timeout", DURATION, "how long one answer may take", default=5 * SECOND)
 

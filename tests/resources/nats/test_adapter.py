@@ -165,6 +165,14 @@ async def test_a_command_waits_while_a_replicated_stream_is_still_storing_its_id
     assert await status(resource, attempt("a")) is AttemptStatus.SUCCEEDED
 
 
+@pytest.mark.parametrize("assumed", [False, True])
+async def test_a_server_is_not_taken_to_sync_every_message_unless_the_user_says_so(nats, connect, assumed):
+    resource = connect(assume_durable=assumed)
+    await resource.claim(token(1), "n1")
+    reason = resource.guarantee_reason
+    assert reason == "" if assumed else "sync_interval: always" in reason
+
+
 async def test_an_unsuitable_stream_is_reported(nats, connect):
     resource = connect()
     nats.stream(retention="workqueue")
