@@ -73,6 +73,8 @@ class Transition(Struct):
     attempt: int
     token: Token | None
     note: str
+    causes: list[str] = []
+    """Facts about the step, such as `redriven` or `expired`. Programs should read these, and not the note."""
 
 
 class FollowUpLink(Struct):

@@ -23,7 +23,7 @@ from ..outbox.handlers import EffectContext, Permanent, Retryable
 from ..outbox.state.delivery_ids import delivered
 from ..outbox.state.on_end import MACHINE, AnyOnEnd, OnEnd, OnEndInLane, is_follow_up_id
 from ..resources.common.on_end import parse_states
-from ..resources.python.endings import NotStarted
+from ..resources.python.endings import LacksField
 from ..resources.python.generators import check_result
 from ..sources.drivers import run, run_async
 from ..sources.enqueue import enqueue, enqueue_async
@@ -205,7 +205,7 @@ class Effect[P, R]:
         if type(raw) is dict and "base64" in raw and "data" not in raw and self._is_typed and delivered(operation_id):
             raise Permanent("the record is not JSON; to get such records, deliver them as Record[bytes]")
         if self._shapes and (names := self._unknown_fields(raw, operation_id, metadata)):
-            raise NotStarted(lacks_fields(names))
+            raise LacksField(lacks_fields(names))
         try:
             try:
                 payload: P = typed(raw, self.payload)

@@ -98,3 +98,8 @@ STREAMS_LEVEL = 9
 """A ``Log`` rises to version 2, which has streams, and marks the cursors that a restore has taken back."""
 REDRIVE_IN_PLACE_LEVEL = 9
 """A dead letter that has blocked its lane keeps its lane position when it is redriven."""
+
+# -- level 10 --------------------------------------------------------------------------------------
+
+CAUSES_LEVEL = 10
+"""Entries and history rows state their causes, so no note or error can pass for one."""

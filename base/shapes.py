@@ -12,8 +12,6 @@ from msgspec import Struct
 
 ANY = -1
 """In place of a shape's number: nothing inside this value can be dropped."""
-LACKS_FIELD = "the handler's type has no field "
-"""How the error of a command that waits for a newer handler begins. A leader finds it in the replies of workers too."""
 COLUMNS_KEY = "fencepost-columns"
 """The metadata in which a bulk run lists the fields that its options name, such as the id. A type may lack those.
 
@@ -56,7 +54,8 @@ def unknown_fields(shapes: Sequence[Shape], value: Any, metadata: Mapping[str, s
 
 def lacks_fields(names: Sequence[str]) -> str:
     more = f" and {len(names) - NAMES_SHOWN} more" if len(names) > NAMES_SHOWN else ""
-    return LACKS_FIELD + ", ".join(repr(each[:NAME_CHARACTERS_MAX]) for each in names[:NAMES_SHOWN]) + more
+    shown = ", ".join(repr(each[:NAME_CHARACTERS_MAX]) for each in names[:NAMES_SHOWN])
+    return f"the handler's type has no field {shown}{more}"
 
 
 def columns_metadata(paths: Iterable[str]) -> dict[str, str]:

@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Any
 
 from ..base.backoff import backoff
 from ..base.errors import FencepostError
-from ..outbox.requests import COMMIT_NOTICE, DONE_WITH_NOTICE, ID_KNOWN, Answer, AnswerStatus, Wait
+from ..outbox.requests import COMMIT_NOTICE, DONE_WITH_NOTICE, Answer, AnswerStatus, Wait
 from ..transport.alarm import NEVER, Alarm
 from ..transport.backoff import jittered_s
 from ..transport.wire.codec import Welcome, encode_propose, encode_submit
@@ -276,7 +276,7 @@ class Engine:
                 if not request.future.done():
                     if request.uncertain and answer.replayed and request.replayed is None:
                         self.on_unsure_replay(request.operation_id)
-                    differs = request.replayed not in (None, answer.replayed) and answer.detail != ID_KNOWN
+                    differs = request.replayed not in (None, answer.replayed) and not answer._was_known_to_resource
                     request.future.set_result(answer._replace(replayed=not answer.replayed) if differs else answer)
         if first is not None:
             now = self._now()

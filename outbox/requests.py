@@ -8,9 +8,6 @@ from ..base.values import json_or_text
 from .state.command_state import CommandState
 from .status import Cause
 
-ID_KNOWN = "the resource knew the id already, and answered from its record of an earlier request"
-"""With ``reuse_ids_after``, a note in a command's history, and the detail of its success. It cannot be reworded."""
-
 
 class Wait(IntEnum):
     """How long a submission waits for its answer."""
@@ -87,6 +84,11 @@ class Answer(_AnswerFields):
     def value(self) -> Any:
         """``result`` decoded: its JSON value, or its text if it is not JSON, or None if it is empty."""
         return json_or_text(self.result)
+
+    @property
+    def _was_known_to_resource(self) -> bool:
+        """Whether the success is that of an earlier use of the id. No other success has a detail."""
+        return not self.code and bool(self.detail)
 
 
 _COMMAND_STATES = {state.value: state for state in CommandState}

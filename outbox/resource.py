@@ -6,8 +6,10 @@ from concurrent.futures import Future
 from enum import IntEnum, StrEnum
 from typing import Any, NamedTuple, Protocol, Self, TypeGuard, runtime_checkable
 
+from ..base.errors import Outcome, ResourceUnavailable
 from ..base.metadata import NO_METADATA, CarriesMetadata
 from ..base.token import FencingToken
+from .state.causes import Cause, Causes
 
 
 class Guarantee(StrEnum):
@@ -146,13 +148,33 @@ class AttemptOutcome(NamedTuple):
         """Whether this is a rejection that covers the earlier attempts too. It is not an item of the tuple."""
         return False
 
+    @property
+    def _causes(self) -> Causes:
+        """What the leader needs to know about an attempt that has not succeeded. It never searches ``error``."""
+        return ()
 
-class FinalRejection(AttemptOutcome):
-    __slots__ = ()
+    def _because(self, *causes: Cause) -> AttemptOutcome:
+        outcome = (FinalRejection if self.final else _WithCauses)(*self)
+        outcome._causes = (*self._causes, *causes)
+        return outcome
 
+
+class _WithCauses(AttemptOutcome):
+    _causes: Causes = ()
+
+
+class FinalRejection(_WithCauses):
     @property
     def final(self) -> bool:
         return True
+
+
+class CallLost(ResourceUnavailable):
+    """A whole call has had no answer. Each of its attempts gets ``cause``."""
+
+    def __init__(self, message: str, cause: Cause, next_step: str) -> None:
+        super().__init__(message, next_step=next_step, outcome=Outcome.UNKNOWN)
+        self.cause = cause
 
 
 class Overrun(AttemptOutcome):
@@ -189,11 +211,6 @@ QUERY_FAILED = QueryResult(QueryStatus.UNKNOWN)
 
 ID_TAKEN = QueryResult(QueryStatus.NOT_APPLIED)
 """A ledger's answer if it has another command under the id. The leader checks for this object by identity."""
-
-WORKER_LOST = "no answer from a worker"
-"""Part of the error of an attempt whose worker may have died. Later leaders find it in the history."""
-WORKER_SLOW = ("timed out after", "HTTP 504")
-"""One of these is part of such an error if the leader or a load balancer has merely stopped waiting."""
 
 
 class Fence(NamedTuple):

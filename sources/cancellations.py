@@ -22,6 +22,7 @@ from typing import Any
 from ..base.logs import get_logger
 from ..outbox.dispatch.proposing import propose
 from ..outbox.dispatch.sources import Leadership
+from ..outbox.row_errors import stored_error
 from ..outbox.service.submissions import ClientService
 from ..outbox.state.codec import (
     CANCEL,
@@ -40,8 +41,7 @@ from ..raft.core.entry import Entry, EntryKind
 from ..raft.node.loop import RaftLoop
 from .agreement.reused_ids import successors_in_use
 from .late_rows import LateRows
-from .rows import notes_of
-from .submitter import stored_error
+from .rows import Reason, notes_of
 from .table import FIRST_ID, Row
 
 _LOG = get_logger("fencepost.sources")
@@ -72,7 +72,7 @@ class Cancellations:
         self._loop = loop
         self._machine = machine
         self._service = service
-        self.notes: dict[str, str] = {}
+        self.notes: dict[str, Reason] = {}
         """The cancellations that were read and are still in the table: a note for the history, by operation id."""
         self._row_ids: dict[str, int] = {}
         """For each operation id in ``notes``, the highest row id among its cancellations."""
@@ -105,7 +105,7 @@ class Cancellations:
         self.read_ns, self.awaited_since = read_ns, None
         self._loop.wake()
 
-    async def repeat(self, notes: Mapping[str, str]) -> None:
+    async def repeat(self, notes: Mapping[str, Reason]) -> None:
         """Cancel commands of a restored log. Unlike :meth:`deliver`, this does not affect rows that come later."""
         self.notes.update(notes := self._with_successors(notes))
         try:
@@ -205,7 +205,8 @@ class Cancellations:
         command = with_metadata(Command(*command[:5], ONLY_TO_CANCEL_NS), command.metadata or None)
         if len(data := encode(command)) > (bytes_max := self._loop.raft.options.entry_bytes_max):
             return []
-        cancel = Cancel(command.operation_id, self._tenure.token, False, self.notes[command.operation_id])
+        note, causes = self.notes[command.operation_id]
+        cancel = Cancel(command.operation_id, self._tenure.token, False, note, causes=causes)
         return [with_receipt(data, receipt, bytes_max), cancel]
 
     async def honoured(self, names: Iterable[str]) -> set[str]:
@@ -244,7 +245,8 @@ class Cancellations:
             command = (self._machine.commands if archived else self._machine.by_id).get(name)
             if command and name in self.notes and not command.cancel_ns:
                 self._tenure.prepare_to_cancel(command)
-                cancels.append(Cancel(name, self._tenure.token, False, self.notes[name], True))
+                note, causes = self.notes[name]
+                cancels.append(Cancel(name, self._tenure.token, False, note, True, causes))
         return cancels
 
     async def _commit(self, entries: Sequence[OutboxEntry | bytes]) -> None:

@@ -6,6 +6,7 @@ Each entry is a no-op for a command in another state than it expects, so the ent
 from msgspec.structs import replace
 
 from ..base.token import FencingToken
+from ..outbox.state.causes import Cause, without
 from ..outbox.state.codec import (
     Abandon,
     Cancel,
@@ -24,23 +25,24 @@ from ..outbox.state.command_state import CommandState
 from ..outbox.state.follow_up_ids import is_stable_id
 from ..outbox.state.loss_table import LossStatus, Lost
 from ..outbox.state.on_end import is_follow_up_id
+from ..outbox.state.phrases import DISMISSED, KEPT_SUCCESS
 from ..outbox.state.record import AT_REST, FINAL, CommandRecord
-from ..outbox.state.revival import DISMISSED, may_be_revived
+from ..outbox.state.revival import may_be_revived
 from ..outbox.state.transitions import AttemptVerdict, Ruling
 from .ending_rows import KeptEnding
 from .renamed_follow_ups import note_predecessors
+from .rows import Reason
 
 SUCCESS_BYTES_MAX = 1 << 16
 """The successes of one entry have at most this many bytes of results, unless it has only one."""
 _BEFORE = "before the restore"
-REDRIVEN = f"it had succeeded {_BEFORE}"
-"""The note of the redrive that lets a failed command take its later success."""
 
 
-def cancel_unapplied(command: CommandRecord, token: FencingToken, note: str, why: str) -> list[OutboxEntry]:
+def cancel_unapplied(command: CommandRecord, token: FencingToken, reason: Reason, why: str) -> list[OutboxEntry]:
     """Cancel a command that is known not to have been applied. The second entry is for a command in doubt."""
-    name = command.operation_id
-    return [Cancel(name, token, True, note, True), Resolve(name, Ruling.ABSENT, command.attempt, token, b"", why)]
+    name, (note, causes) = command.operation_id, reason
+    absent = Resolve(name, Ruling.ABSENT, command.attempt, token, b"", why, causes)
+    return [Cancel(name, token, True, note, True, causes), absent]
 
 
 def abandon(ending: KeptEnding, command: CommandRecord, token: FencingToken) -> list[OutboxEntry]:
@@ -74,11 +76,11 @@ def joined(entries: list[OutboxEntry]) -> list[OutboxEntry]:
 
 
 def entries_for(ending: KeptEnding, command: CommandRecord, token: FencingToken) -> list[OutboxEntry]:
-    name, resource, state = command.operation_id, command.resource, ending.state
+    name, resource, state, causes = command.operation_id, command.resource, ending.state, ending.causes
     if state is CommandState.SUCCEEDED and may_be_revived(command):
-        return [Redrive(name, REDRIVEN), success(ending, command)]
-    if state is CommandState.FAILED and ending.error.endswith(DISMISSED) and is_follow_up_id(name):
-        failure = replace(ending, error=ending.error.removesuffix(DISMISSED))
+        return [Redrive(name, KEPT_SUCCESS, causes=(Cause.KEPT_SUCCESS,)), success(ending, command)]
+    if state is CommandState.FAILED and Cause.DISMISSED in causes and is_follow_up_id(name):
+        failure = replace(ending, error=ending.error.removesuffix(DISMISSED), stated=without(causes, Cause.DISMISSED))
         return [*entries_for(failure, command, token), Discard(name, _BEFORE)]
     if command.state in FINAL:
         return []
@@ -89,7 +91,7 @@ def entries_for(ending: KeptEnding, command: CommandRecord, token: FencingToken)
     if state not in AT_REST and ending.id not in ("", name):
         return note_predecessors(command, ending.id.split(), token)
     if state is CommandState.CANCELLED:
-        return cancel_unapplied(command, token, ending.error, f"it was cancelled {_BEFORE}")
+        return cancel_unapplied(command, token, Reason(ending.error, causes), f"it was cancelled {_BEFORE}")
     if state not in (CommandState.FAILED, CommandState.DEAD):
         return []
     if command.state is CommandState.DEAD:
@@ -102,12 +104,13 @@ def entries_for(ending: KeptEnding, command: CommandRecord, token: FencingToken)
         entries.insert(0, Resolve(name, Ruling.ABSENT, command.attempt, token, b"", ending.error))
     # An outcome needs a dispatched command, so an attempt is recorded that is never executed.
     attempt = DispatchRow(command.index, command.attempt + 1)
-    row = OutcomeRow(*attempt, AttemptVerdict.REJECTED if is_refusal else AttemptVerdict.DEAD, b"", ending.error, 0)
+    verdict = AttemptVerdict.REJECTED if is_refusal else AttemptVerdict.DEAD
+    row = OutcomeRow(*attempt, verdict, b"", ending.error, 0, causes)
     entries += Dispatch(resource, token, [attempt]), Outcome(resource, token, [row])
     # An overdue command, or one that was running in the backup, ignores that dispatch. So it is ended through doubt.
     if command.state is CommandState.DISPATCHED:
         entries.append(Cancel(name, token, False, f"it had ended {_BEFORE}"))
-    entries += mark._replace(in_doubt=True), Resolve(name, Ruling.NOT_DONE, 0, None, b"", ending.error)
+    entries += mark._replace(in_doubt=True), Resolve(name, Ruling.NOT_DONE, 0, None, b"", ending.error, causes)
     # A failed follow-up is not discarded, because that would dismiss it before an operator has seen it.
     discards = state is CommandState.FAILED and not (is_refusal and is_follow_up_id(name))
     return [*entries, Discard(name, _BEFORE) if discards else mark]

@@ -11,7 +11,10 @@ from typing import NamedTuple
 import msgspec
 from msgspec.structs import replace
 
+from ..outbox.state.causes import Causes
+from ..outbox.state.codec import OMITTED_RESULT
 from ..outbox.state.command_state import CommandState
+from ..outbox.state.phrases import stated_or_in
 from ..outbox.state.record import TERMINAL, CommandRecord
 
 ROW_CHARACTERS = 1 << 18
@@ -49,6 +52,18 @@ class KeptEnding(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """The state that this follow-up reports."""
     enqueued: bool = False
     """Whether a state machine has enqueued the command, and so may do that again after a restore."""
+    stated: Causes | None = None
+    """Versions up to 0.9.0 did not store the causes."""
+    withheld: bool = False
+    """Whether the result and the error are left out, because the command did not come from this source."""
+
+    @property
+    def causes(self) -> Causes:
+        return stated_or_in(self.stated, self.error, self.id)
+
+    @property
+    def lacks_content(self) -> bool:
+        return self.withheld or self.result == OMITTED_RESULT
 
     @property
     def order(self) -> tuple[int, int, int]:

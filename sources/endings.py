@@ -12,14 +12,21 @@ from collections.abc import Callable, Iterator
 from itertools import chain, pairwise
 from typing import Any
 
+from msgspec.structs import replace
+
 from ..outbox.state import codec
+from ..outbox.state.causes import Cause, kind_of
+from ..outbox.state.codec import OMITTED_RESULT
 from ..outbox.state.command_state import CommandState
 from ..outbox.state.follow_up_ids import follow_up_id_of
+from ..outbox.state.follow_ups import origin_of
 from ..outbox.state.loss_table import LossStatus, Lost
 from ..outbox.state.machine import OutboxMachine
 from ..outbox.state.on_end import FOLLOW_UP_PREFIX, MACHINE
-from ..outbox.state.receipt import enqueuing_entry
+from ..outbox.state.phrases import error_for
+from ..outbox.state.receipt import Receipt, enqueuing_entry, is_of_row
 from ..outbox.state.record import AT_REST, CommandRecord
+from ..outbox.state.runs import run_index
 from ..raft.core.entry import Entry, EntryKind
 from .ending_rows import DIGEST_BYTES, KeptEnding, encode
 from .table import Table, run_on
@@ -38,6 +45,13 @@ SCANNED_AT_ONCE = 4096
 """While a gap is being filled, endings are written in batches of about this many."""
 VISITED_AT_ONCE = 1000
 _SUCCEEDED = CommandState.SUCCEEDED
+_NO_RESULTS = (b"", b"null")
+_LASTING = frozenset({
+    Cause.ID_REUSED, Cause.KEY_REUSED, Cause.SUPERSEDED, Cause.LANE_MOVED, Cause.STORED_ANSWER, Cause.BY_SOURCE,
+    Cause.EXPIRED, Cause.DISMISSED, Cause.REPLACED, Cause.PASSED, Cause.DROPPED, Cause.ROW_LOST,
+})  # fmt: skip
+"""The causes that belong to an ending, and not only to one step in this log."""
+_WITHHELD = "its error was not kept, because the command did not come from a source that keeps rows"
 _NAMING = (codec.CANCEL, codec.ABANDON, codec.DISCARD, codec.LOSSES)
 """The entry types that can change an ended command without returning it, so that it has to be looked up by id."""
 
@@ -96,6 +110,8 @@ class EndingKeeper:
         """Yields the endings that fill a gap."""
         self._collected_ns = 0
         """The endings before this time are stored, or are part of the write in progress."""
+        self.tables: set[int] = set()
+        """The numbers by which receipts name this source's table."""
         self.wait = WaitForEndings(self._node_loop)
 
     @property
@@ -209,6 +225,17 @@ class EndingKeeper:
             if _has_changed(each, since_ns)
         ]
 
+    def _is_own(self, command: CommandRecord) -> bool:
+        """Whether the command comes from this source's table, or is a follow-up of one that does.
+
+        Any other may be another application's, so this database gets neither its result nor its error.
+        """
+        while (name := origin_of(command)) and (origin := self._machine.commands.get(name)):
+            if origin.index >= command.index:
+                break  # The id has been used again.
+            command = origin
+        return is_of_row(command.receipt) and Receipt.decode(command.receipt).table in self.tables
+
     def _success(self, command: CommandRecord) -> KeptEnding:
         on_end, row = self._machine.on_end.get((command.resource, command.effect)), command.rows[-1]
         return KeptEnding(
@@ -218,7 +245,7 @@ class EndingKeeper:
             row.time_ns,
             0,
             _SUCCEEDED,
-            result=command.result,
+            result=command.result if command.result in _NO_RESULTS or self._is_own(command) else OMITTED_RESULT,
             follow_up=follow_up_id_of(self._machine, command, row) if on_end and _SUCCEEDED in on_end.states else "",
         )
 
@@ -228,7 +255,9 @@ class EndingKeeper:
         on_end = machine.on_end.get((command.resource, command.effect))
         changes = [row for before, row in pairwise(command.history) if row.state != before.state]
         reported = next((row for row in reversed(changes) if on_end and row.state in on_end.states), None)
-        return KeptEnding(
+        start = run_index(command)
+        causes = (*(each for row in command.rows if row.index > start for each in row.causes), *command.causes)
+        ending = KeptEnding(
             id=name,
             digest=command.digest,
             incarnation=self._incarnation,
@@ -244,7 +273,13 @@ class EndingKeeper:
             follow_up=follow_up_id_of(machine, command, reported) if reported else "",
             reported=CommandState(reported.state) if reported else _SUCCEEDED,
             enqueued=enqueuing_entry(command.receipt) is not None and command.resource != MACHINE,
+            stated=tuple(dict.fromkeys(each for each in causes if kind_of(each) in _LASTING)),
         )
+        if self._is_own(command):
+            return ending
+        result = ending.result if ending.result in _NO_RESULTS else OMITTED_RESULT
+        error = ending.error and error_for(ending.causes, _WITHHELD, name)
+        return replace(ending, result=result, error=error, withheld=True)
 
 
 def _is_urgent(ending: KeptEnding, with_follow_ups: bool) -> bool:

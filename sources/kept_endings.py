@@ -8,15 +8,16 @@ same ones.
 from collections.abc import Callable, Iterable
 
 import msgspec
+from msgspec.structs import replace
 
-from ..outbox.state.codec import LostEnding
+from ..outbox.state.causes import Cause
+from ..outbox.state.codec import OMITTED_RESULT, LostEnding
 from ..outbox.state.command_state import CommandState
 from ..outbox.state.follow_up_ids import incarnation_of, is_stable_id
 from ..outbox.state.machine import OutboxMachine
 from ..outbox.state.on_end import MACHINE, is_follow_up_id, is_timer
 from ..outbox.state.record import FINAL, CommandRecord
 from ..outbox.state.runs import run_index
-from .ending_entries import REDRIVEN
 from .ending_rows import DIGEST_BYTES, KeptEnding, superseded_follow_up, unfinished_follow_up
 from .renamed_follow_ups import RenamedFollowUps
 
@@ -72,6 +73,8 @@ class KeptEndings:
                 self._displaced[key] = older
         else:
             self._renamed.note(older, newer)
+            if newer.lacks_content and not older.lacks_content and newer.state is older.state:
+                return replace(newer, result=older.result, error=older.error, withheld=False)
         return newer
 
     def find(self, name: str, digest: bytes) -> KeptEnding | None:
@@ -95,9 +98,8 @@ class KeptEndings:
         ending, machine = self._latest[name], self._machine
         if ending.is_plain or not (ending.enqueued or is_stable_id(name)) or name in machine.commands:
             return None
-        return LostEnding(
-            name, ending.digest, ending.incarnation, ending.state, ending.error, ending.cancel, ending.discarded
-        )
+        facts = ending.state, ending.error, ending.cancel, ending.discarded, ending.causes
+        return LostEnding(name, ending.digest, ending.incarnation, *facts)
 
     def own(self, command: CommandRecord) -> KeptEnding | None:
         """The ending under the command's own id, unless the command was submitted or redriven after it."""
@@ -107,13 +109,22 @@ class KeptEndings:
         is_delivered = command.resource == MACHINE and ending.state is CommandState.SUCCEEDED
         if is_delivered or is_timer(command.resource, command.effect):
             return None  # The machine has gone back with the log, so it needs this command again.
+        if ending.result == OMITTED_RESULT and ending.follow_up and not self._is_reported(command, ending):
+            return None  # Its follow-up needs the result, which only the resource or an operator can give now.
         written_ns, window_ns = self._written_ns(name), self._machine.retention.age_limit_ns
         if ending.state in FINAL and window_ns and written_ns > ending.time_ns + window_ns:
             return None  # The row was written after the old command was forgotten, so it is new work.
         if written_ns and run_index(command) == command.index:
             return ending  # A restore submits a kept row's command after its ending, so the ending still applies.
         start = next((row for row in command.history if row.index >= run_index(command)), None)
-        return ending if not start or start.time_ns <= ending.time_ns or start.note.endswith(REDRIVEN) else None
+        return ending if not start or start.time_ns <= ending.time_ns or Cause.KEPT_SUCCESS in start.causes else None
+
+    def _is_reported(self, command: CommandRecord, ending: KeptEnding) -> bool:
+        """Whether the ending's follow-up has succeeded, at a target that has not gone back with the log."""
+        on_end = self._machine.on_end.get((command.resource, command.effect))
+        report = self._latest.get(ending.follow_up or "")
+        is_delivered = report is not None and report.state is CommandState.SUCCEEDED
+        return not on_end or (is_delivered and on_end.resource != MACHINE)
 
     def of_follow_up(self, command: CommandRecord) -> KeptEnding | None:
         """For a follow-up that a restore has created, the latest state that it had in the earlier incarnation.

@@ -11,10 +11,10 @@ one would silently lose that work. So a row with the id of a cancelled command i
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from ..base.errors import OperationIdReused
 from ..base.token import FIRST_INCARNATION, FencingToken
 from ..base.units import MILLISECOND, SECOND
-from ..outbox.health.findings import AFTER_CANCELLATION
+from ..outbox.row_errors import AFTER_CANCELLATION, RowError
+from ..outbox.state.causes import Cause
 from ..outbox.state.codec import TIME_NS_MAX
 from ..outbox.state.command_state import CommandState
 from ..outbox.state.loss_table import Lost
@@ -24,13 +24,10 @@ from ..outbox.state.related_ids import is_derived
 from ..outbox.state.state import OutboxState
 from ..outbox.state.uncertainty import incarnation_start
 from .handler_rows import redone_index
-from .rows import THROUGH_SOURCE
 from .table import Row
 
 DATED_MAX = 10_000
 """For how many cancellations a leader remembers when they were written."""
-_REQUEST = "asked to be cancelled"
-"""The start of the history note for a cancellation that could not end its command at once."""
 _REMEDY = "give the row a new operation_id and set its error to NULL, or delete it"
 
 
@@ -86,7 +83,7 @@ class LateRows:
         is_first = self._token.incarnation == FIRST_INCARNATION
         is_unapplied = is_first if command is None else command.state is CommandState.CANCELLED
         remedy = _REMEDY if is_unapplied else f"its first command may have taken effect, so check that, then {_REMEDY}"
-        return OperationIdReused.code, f"operation id {row.operation_id!r} {AFTER_CANCELLATION}; {remedy}"
+        return RowError.LATE, f"operation id {row.operation_id!r} {AFTER_CANCELLATION}; {remedy}"
 
     def _is_own(self, row: Row, command: CommandRecord) -> bool:
         if (redone := redone_index(row.metadata)) and (is_derived(row.operation_id) or redone < command.index):
@@ -107,8 +104,8 @@ class LateRows:
         for long before, and a restored cluster repeats cancellations.
         """
         name, history, is_restored = command.operation_id, command.rows, self._is_restored(command)
-        times = [each.time_ns for each in history if each.time_ns == command.cancel_ns or _REQUEST in each.note]
-        if times and not is_restored and not any(THROUGH_SOURCE in each.note for each in history):
+        times = [row.time_ns for row in history if row.time_ns == command.cancel_ns or Cause.CANCEL_ASKED in row.causes]
+        if times and not is_restored and not command.has_had(Cause.BY_SOURCE):
             return times[0]
         # Use the cancellation's own time only if it comes from another source. In the same source, any row that the
         # cancellation did not withdraw was committed after it, even if the row's timestamp is older.

@@ -14,15 +14,15 @@ from typing import Any
 from ..base.errors import Busy, CommandInvalid, FencepostError, NotFound
 from ..base.logs import get_logger
 from ..base.redaction import code_in, redacted
+from ..outbox.row_errors import RowError, kind_of
 from ..outbox.state.codec import Command, encode
-from ..outbox.state.loss_table import EFFECT_LOST
 from ..outbox.status import Exposure
 from .address_watch import AddressWatch
 from .agreement.exchange import Exchange
 from .cancellations import Cancellations
 from .pace import Pace
 from .reused_rows import ReusedRows
-from .rows import command_of, marked
+from .rows import Reason, command_of
 from .settings import as_source
 from .submitter import Batch, BatchSubmitter, Outcome, Submission
 from .table import FIRST_ID, Owner, Row, Skipped, Survey, Table, TableChanged, qualified, run_on
@@ -226,7 +226,7 @@ class Relay:
         self.progress.relayed_ns |= dict.fromkeys((row.resource for row in outcome.committed), self._submitter.now_ns())
         self._undeleted.update(row[:2] for row in outcome.committed)
         self._effect_lost -= {row.id for row in outcome.committed}
-        self._effect_lost |= {row.id for row, error in outcome.refused if error.startswith(EFFECT_LOST)}
+        self._effect_lost |= {row.id for row, error in outcome.refused if kind_of(error) is RowError.EFFECT_LOST}
         # Withdraw the rows that were not committed, or a restore would treat them as possibly executed.
         if is_noted and len(outcome.committed) < len(others):
             await self._table.offer(self._in_log(), insist=False)
@@ -392,7 +392,7 @@ class Relay:
         if not renamed:
             return set()
         self._search_all = True  # Set this first, because a rename that raises may still have marked the rows.
-        done = await self._table.rename([(row, name, marked(notes[row.operation_id])) for row, name in renamed.items()])
+        done = await self._table.rename([(row, name, notes[row.operation_id].marked) for row, name in renamed.items()])
         self._stranded = True
         for row in renamed:
             del commands[row]
@@ -416,7 +416,7 @@ class Relay:
             if not valid or not await self._on_node(self._submitter.would_accept, valid[0][1]):
                 return
             # Mark the last of the rows, because a cancellation withdraws only itself and the rows before it.
-            if not await table.settle([], [(valid[-1][0], marked(note))]):
+            if not await table.settle([], [(valid[-1][0], Reason(note).marked)]):
                 raise Busy(f"the row of {operation_id!r} is locked or has just changed", next_step="retry")
         finally:
             self._search_all, self._sweep_at = True, 0  # Search even after a failure, as the mark may be stored.

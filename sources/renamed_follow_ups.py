@@ -23,20 +23,21 @@ from ..outbox.capabilities import Success, capabilities
 from ..outbox.dispatch.calls.batch import attempt_of, checked_answer, in_parts
 from ..outbox.dispatch.calls.timeouts import ANSWER_TIMEOUT_S, bounded
 from ..outbox.resource import Attempt, QueryStatus, Resource, is_queryable
+from ..outbox.state.causes import Cause, subjects
 from ..outbox.state.codec import OMITTED_RESULT, Dispatch, DispatchRow, OutboxEntry, Outcome, OutcomeRow
 from ..outbox.state.command_state import CommandState
 from ..outbox.state.follow_up_ids import incarnation_of, is_stable_id
 from ..outbox.state.follow_ups import origin_of
-from ..outbox.state.on_end import MACHINE
+from ..outbox.state.on_end import MACHINE, is_follow_up_id
+from ..outbox.state.phrases import RENAMED
 from ..outbox.state.record import CommandRecord
+from ..outbox.state.runs import run_index
 from ..outbox.state.state import OutboxState
 from ..outbox.state.transitions import AttemptVerdict
 from .agreement.events import LogState, Refuse, Why, source_key
 from .agreement.step import is_behind
 from .ending_rows import KeptEnding, superseded_follow_up, unfinished_follow_up
 
-REPLACES = "not executed yet: before the restore it was "
-"""Starts the error of a restored follow-up, and is followed by the ids of its predecessors."""
 PAGE = 256
 
 
@@ -109,13 +110,20 @@ class RenamedFollowUps:
         return superseded_follow_up(ending, origin) if delivered and not own else None
 
 
+def _predecessors(command: CommandRecord) -> list[str]:
+    start = run_index(command)
+    rows = (row for row in command.rows if row.index > start)
+    return [*dict.fromkeys(name for row in rows for name in subjects(row.causes, Cause.RENAMED))]
+
+
 def note_predecessors(command: CommandRecord, ids: list[str], token: FencingToken) -> list[OutboxEntry]:
-    """The entries that write these ids into the follow-up's error, by means of an attempt that is never executed."""
-    named = command.error.removeprefix(REPLACES).split() if command.error.startswith(REPLACES) else []
+    """The entries that write these ids into the follow-up's history, by means of an attempt that is never executed."""
+    named = _predecessors(command)
     if not (more := [each for each in ids if each not in (command.operation_id, *named)]):
         return []
     attempt = DispatchRow(command.index, command.attempt + 1)
-    row = OutcomeRow(*attempt, AttemptVerdict.NOT_ATTEMPTED, b"", REPLACES + " ".join([*named, *more]), 0)
+    causes = tuple((Cause.RENAMED, each) for each in more)
+    row = OutcomeRow(*attempt, AttemptVerdict.NOT_ATTEMPTED, b"", RENAMED + " ".join([*named, *more]), 0, causes)
     return [Dispatch(command.resource, token, [attempt]), Outcome(command.resource, token, [row])]
 
 
@@ -128,8 +136,8 @@ class Predecessors:
         self._asked = [
             (each.index, attempt_of(each, each.attempt)._replace(operation_id=name))
             for each in (waiting.values() if state.incarnations else ())
-            if each.error and each.error.startswith(REPLACES)
-            for name in each.error.removeprefix(REPLACES).split()
+            if each.attempt and is_follow_up_id(each.operation_id)
+            for name in _predecessors(each)
         ]
 
     async def look_up(self) -> list[Outcome]:

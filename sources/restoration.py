@@ -26,7 +26,7 @@ from .cancellations import PROPOSED_AT_ONCE, Cancellations
 from .ending_entries import abandon, cancel_unapplied, entries_for, joined
 from .ending_rows import KeptEnding
 from .kept_endings import KeptEndings, report_in
-from .rows import notes_of
+from .rows import Reason, notes_of
 from .table import Kept
 
 POLL_S = 0.02
@@ -162,13 +162,13 @@ class Restoration:
         while (first := next(iter(machine.index_queue.values()), None)) and first.time_ns <= now_ns:
             await self.commit()
 
-    async def _end(self, endings: AsyncIterator[tuple[CommandRecord, KeptEnding]]) -> dict[str, str]:
+    async def _end(self, endings: AsyncIterator[tuple[CommandRecord, KeptEnding]]) -> dict[str, Reason]:
         """Give each command its ending. Returns notes for the commands that are still to be cancelled."""
-        notes, entries, token = dict[str, str](), list[OutboxEntry](), self._tenure.token
+        notes, entries, token = dict[str, Reason](), list[OutboxEntry](), self._tenure.token
         async for command, ending in endings:
             name = command.operation_id
             if ending.cancel:
-                notes[name] = "cancelled before the restore"
+                notes[name] = Reason("cancelled before the restore")
             if ending.abandoned_in:
                 entries += abandon(ending, command, token)
             entries += entries_for(ending, command, token)
@@ -180,7 +180,7 @@ class Restoration:
         await self.commit(*joined(entries))
         return notes
 
-    async def _end_if_never_due(self, source: str, reading: Reading) -> dict[str, str]:
+    async def _end_if_never_due(self, source: str, reading: Reading) -> dict[str, Reason]:
         """End the commands that were cancelled before they were due. Returns the notes of all valid cancellations.
 
         The serial of a kept cancellation is a time by which the earlier incarnation had applied it.

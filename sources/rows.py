@@ -6,16 +6,17 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 from decimal import Decimal
-from typing import Any
+from typing import Any, NamedTuple
 
 from ..base import values
 from ..base.errors import CommandInvalid
 from ..base.times import moment_ns
+from ..outbox.state.causes import Cause, Causes
 from ..outbox.state.codec import PAYLOAD_BYTES_MAX, TIME_NS_MAX, Command, check_command, check_note, with_metadata
+from ..outbox.state.phrases import THROUGH_SOURCE
 from .handler_rows import REDONE
 from .table import CANCELLED, METADATA_CHARACTERS_MAX, Row
 
-THROUGH_SOURCE = "cancelled through source"
 _UNDECODED = re.compile(r"[\udc80-\udcff]")
 _UNIX_SECONDS = re.compile(r"\d{9,10}(\.\d+)?|\d+\.\d+")
 """Matches a Unix timestamp. An integer needs nine or ten digits, because eight digits are a date such as 20260131."""
@@ -42,25 +43,31 @@ def command_of(row: Row) -> Command:
     return command
 
 
-def marked(note: str) -> str:
-    """The error that makes a command's row its own cancellation. It is ASCII, which any database can hold."""
-    return CANCELLED + json.dumps(note)
+class Reason(NamedTuple):
+    """What a cancellation adds to its command's history."""
+
+    note: str
+    causes: Causes = ()
+
+    @property
+    def marked(self) -> str:
+        """The error that makes a command's row its own cancellation. It is ASCII, which any database can hold.
+
+        A source's own cancellation stores no note, and so is still known as that when it is read again.
+        """
+        return CANCELLED + ("" if self.causes else json.dumps(self.note))
 
 
-def note_of_source(source: str) -> str:
-    return f"{THROUGH_SOURCE} {source!r}"
-
-
-def notes_of(source: str, cancellations: Iterable[Sequence[Any]]) -> dict[str, str]:
+def notes_of(source: str, cancellations: Iterable[Sequence[Any]]) -> dict[str, Reason]:
     """The notes for these (row id, operation id, error). An invalid id is left out, so that its row is refused."""
     notes = {}
     for _, operation_id, error in cancellations:
         with suppress(CommandInvalid):
             check_command(Command(operation_id, "-", "-", "", b""))
-            notes[operation_id] = note_of_source(source)
+            notes[operation_id] = Reason(f"{THROUGH_SOURCE} {source!r}", ((Cause.BY_SOURCE, source),))
             with suppress(ValueError):
                 check_note(note := str(json.loads((error or "").removeprefix(CANCELLED))))
-                notes[operation_id] = note
+                notes[operation_id] = Reason(note)
     return notes
 
 

@@ -9,6 +9,7 @@ from ..api.local_connection import LocalConnection
 from ..api.service import NodeService
 from ..base.errors import FencepostError, OperationIdReused
 from ..outbox.requests import AnswerStatus, Wait
+from ..outbox.row_errors import stored_error
 from ..outbox.state.codec import Command
 from .table import Row
 from .window import Admitted, Window
@@ -130,8 +131,3 @@ class BatchSubmitter:
 
     async def resume(self, anyway: bool) -> bool:
         return self.window.resume(self.now_ns(), anyway=anyway)
-
-
-def stored_error(code: str, message: str) -> str:
-    """Format an error for the table as ASCII, which a database of any encoding can hold."""
-    return f"{code}: {message[:1000]}".replace("\0", r"\x00").encode("ascii", "backslashreplace").decode()

@@ -6,12 +6,11 @@ from collections.abc import Callable, Collection, Coroutine, Hashable, Mapping, 
 from typing import Any, NamedTuple, Protocol
 
 from ..base.backoff import backoff
-from ..base.errors import ConfigurationError, NotFound, OperationIdReused, StaleLeader, WrongCluster
+from ..base.errors import ConfigurationError, StaleLeader, WrongCluster
 from ..base.metadata import BYTES_MAX
-from ..outbox.health.findings import AFTER_CANCELLATION
+from ..outbox.row_errors import RowError, has_error
 from ..outbox.sighting import Sighting
 from ..outbox.state.codec import PAYLOAD_BYTES_MAX, TIME_NS_MAX
-from ..outbox.state.loss_table import EFFECT_LOST, ROW_WAS_LOST
 from ..outbox.status import Exposure
 
 BATCH_ROWS = 1000
@@ -36,10 +35,9 @@ POSTGRES_ADDED = f"""SELECT attname::text FROM pg_attribute
     WHERE attrelid = to_regclass('fencepost_outbox') AND attname IN {ADDED_COLUMNS}"""
 """``SQLITE_ADDED`` and ``POSTGRES_ADDED`` are queries that list which of ``ADDED_COLUMNS`` the table has."""
 
-RETRIED = f"""(error LIKE '{NotFound.code}:%' OR error LIKE '{EFFECT_LOST}:%'
-    OR error LIKE '{OperationIdReused.code}:% {ROW_WAS_LOST}%')"""
+RETRIED = has_error(RowError.UNDEFINED, RowError.EFFECT_LOST, RowError.LOST_ID)
 """Matches the refusals whose cause lies in the cluster. Each claim clears them, so that those rows are tried again."""
-WAS_LATE = f"(error LIKE '{OperationIdReused.code}:% {AFTER_CANCELLATION}%')"
+WAS_LATE = has_error(RowError.LATE)
 CANCELLATION = ("", "cancel")
 """The resource and the effect of a row that cancels a command.
 

@@ -49,7 +49,8 @@ class SingleCall(PendingCall, ProposalSink):
         super().__init__(loop, reply, request.limit_s, self._unknown)
 
     def propose(self, command: CommandRecord, entry: OutboxEntry, decide: Decide) -> None:
-        self._loop.propose_internal(EntryKind.OUTBOX, (encode(entry),), self.contained_sink(self), (decide,))
+        data = encode(entry, self._loop.feature_level())
+        self._loop.propose_internal(EntryKind.OUTBOX, (data,), self.contained_sink(self), (decide,))
 
     def applied(self, keys: Sequence[Decide], entries: Sequence[Entry], results: Sequence[Any]) -> None:
         self.answer(keys[0](results[0][0] if results[0] else None, entries[0].index))

@@ -17,6 +17,7 @@ from ...base.token import FIRST_INCARNATION, FencingToken
 from ...base.values import suggested
 from ...outbox.dispatch.proposing import propose
 from ...outbox.resource import ID_TAKEN, QueryResult, QueryStatus
+from ...outbox.state.causes import Cause
 from ...outbox.state.codec import (
     PAYLOAD_BYTES_MAX,
     Cancel,
@@ -40,7 +41,7 @@ from ...outbox.state.operator_requests import may_be_discarded, would_keep_cance
 from ...outbox.state.receipt import was_invalid
 from ...outbox.state.record import AT_REST, TERMINAL, CommandRecord
 from ...outbox.state.replacement import replacement_ids
-from ...outbox.state.revival import DISMISSED, may_be_revived, why_final
+from ...outbox.state.revival import may_be_revived, why_final
 from ...outbox.state.transitions import TRANSITIONS, AttemptVerdict, Ruling, Trigger
 from ...outbox.state.uncertainty import Doubt, IncarnationStart, incarnation_start, is_confirmed, may_have_been_applied
 from ...raft.node.calls import PendingCall, contained, require_leader
@@ -400,7 +401,7 @@ def _cancel_kept(machine: OutboxMachine, command: CommandRecord) -> Decision:
 
 
 def _dismissed(command: CommandRecord) -> Decision:
-    if not command.error.endswith(DISMISSED):
+    if Cause.DISMISSED not in command.causes:
         raise _wrong(command, "it was not discarded")
     return decision_of(command, "discarded")
 

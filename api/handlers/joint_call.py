@@ -12,6 +12,7 @@ from ...base.replies import Reply
 from ...outbox.state.codec import Cancel, Discard, Many, OutboxEntry, Resolve, encode
 from ...outbox.state.record import CommandRecord
 from ...raft.core.entry import Entry, EntryKind
+from ...raft.core.level import SUPPORTED_LEVEL
 from ...raft.node.budget import BUDGET_NS
 from ...raft.node.calls import PendingCall, contained, request_failure, unknown
 from ...raft.node.loop import RaftLoop
@@ -126,7 +127,7 @@ class JointCall(ProposalSink):
         self._start_some()
         # Append the entries now. If they waited, the checks that ``rule`` has made for them could become outdated.
         if groups := list(_grouped(self._sendable(), min(BYTES_PER_ENTRY, self._loop.raft.options.entry_bytes_max))):
-            data = [encode(_entry_of(group)) for group in groups]
+            data = [_encoded(group, self._loop.feature_level()) for group in groups]
             self._loop.propose_internal(EntryKind.OUTBOX, data, self._call.contained_sink(self), groups)
         self._is_working = False
         if not self._open and not self._unstarted:
@@ -235,7 +236,7 @@ def _grouped(parts: list[_Part], bytes_max: int) -> Iterator[list[_Part]]:
         assert entry is not None
         key = (type(entry), command.resource, entry[1:]) if isinstance(entry, Cancel | Resolve | Discard) else part
         if key != shared:
-            entry_bytes = len(encode(entry))
+            entry_bytes = len(encode(entry, SUPPORTED_LEVEL))
         size = entry_bytes + _ID_HEADER_BYTES + 4 * len(part.id) + len(command.payload) + len(command.result)
         if key != shared or size > room or len(group) == COMMANDS_PER_ENTRY:
             if group:
@@ -247,10 +248,10 @@ def _grouped(parts: list[_Part], bytes_max: int) -> Iterator[list[_Part]]:
         yield group
 
 
-def _entry_of(group: list[_Part]) -> OutboxEntry:
+def _encoded(group: list[_Part], level: int) -> bytes:
     entry = group[0].entry
     assert entry is not None
     if len(group) == 1:
-        return entry
+        return encode(entry, level)
     assert isinstance(entry, Cancel | Resolve | Discard)
-    return Many.of(entry, [part.id for part in group])
+    return encode(Many.of(entry, [part.id for part in group], level))

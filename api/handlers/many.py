@@ -47,7 +47,7 @@ class ManyCalls:
         check_note(request.note)
         check_each = partial(self._run, request, reply, self.single.cancel, "cancelled")
         commands = untouched(self.single.machine, request.ids, tenure.token.term)
-        entry = Many.of(Cancel("", tenure.token, False, request.note), request.ids)
+        entry = Many.of(Cancel("", tenure.token, False, request.note), request.ids, loop.feature_level())
         size = len(encode(entry)) + sum([len(each.payload) for each in commands])
         if len(commands) < 2 or size > min(BYTES_PER_ENTRY, loop.raft.options.entry_bytes_max):
             check_each()

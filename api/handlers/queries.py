@@ -13,6 +13,7 @@ from ...base.replies import Token
 from ...base.token import FencingToken
 from ...base.values import json_or_text
 from ...outbox.health.node_facts import NodeFacts
+from ...outbox.state.causes import kind_of
 from ...outbox.state.codec import ONLY_TO_CANCEL_NS
 from ...outbox.state.command_state import CommandState
 from ...outbox.state.filters import Filter, is_scheduled
@@ -22,7 +23,7 @@ from ...outbox.state.machine import OutboxMachine
 from ...outbox.state.on_end import is_follow_up_id
 from ...outbox.state.operator_requests import may_be_discarded
 from ...outbox.state.receipt import enqueuing_entry, was_invalid
-from ...outbox.state.record import TERMINAL, CommandRecord
+from ...outbox.state.record import TERMINAL, CommandRecord, HistoryRow
 from ...outbox.state.revival import may_be_revived, replaced_by
 from ...outbox.state.uncertainty import Doubt, incarnation_start, may_have_been_applied
 from ...outbox.status import Finding, ResourceStatus
@@ -284,10 +285,7 @@ class NodeQueries:
             waiting_reason="" if command.state in TERMINAL else self.waiting_reason(command),
             explanation="" if command.state in TERMINAL else self.explanation(command),
             earliest_try_ns=self.earliest_try_ns(command),
-            history=[
-                Transition(row.index, row.time_ns, str(row.state), row.attempt, _token(row.token), row.note)
-                for row in command.history
-            ],
+            history=[_transition(row) for row in command.history],
             follow_ups=[
                 FollowUpLink(each.operation_id, CommandState(row.state), each.resource, each.effect, each.state)
                 for row, each in follow_ups_of(self.machine, command)
@@ -390,3 +388,8 @@ def _part(configuration: Configuration, node: str) -> str:
     if node in configuration.voters:
         return "voter" if not configuration.is_joint or node in configuration.outgoing else "incoming voter"
     return "outgoing voter" if node in configuration.outgoing else "learner"
+
+
+def _transition(row: HistoryRow) -> Transition:
+    causes = [*dict.fromkeys(kind_of(each).value for each in row.causes)]
+    return Transition(row.index, row.time_ns, str(row.state), row.attempt, _token(row.token), row.note, causes)

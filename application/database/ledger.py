@@ -233,9 +233,9 @@ class DatabaseLedger:
             if isinstance(failure, OtherServer) and not rolled_back:  # This server cannot know of the commit.
                 raise other_server(f"{failure.message}, and a commit is unconfirmed", Outcome.UNKNOWN) from failure
             return ENDED if rolled_back else unknown(f"its commit is unconfirmed: {ordinary.error}")
-        if started and ordinary.status in (AttemptStatus.FAILED, AttemptStatus.RETRY):
+        if not started or ordinary.status in (AttemptStatus.FAILED, AttemptStatus.RETRY):
             return ordinary
-        return again(ordinary.error) if started and not is_conflict(error) else waits(ordinary.error)
+        return waits(ordinary.error) if is_conflict(error) else again(ordinary.error)
 
     # -- where the driver may be used: on the event loop if it is async, and otherwise on a thread -----
 

@@ -116,5 +116,10 @@ async def _finish(runner: HandlerRunner, leader: Leader, job: Job, call: Call | 
             result_omitted=outcome.result == OMITTED_RESULT,
             replayed=outcome.replayed,
         )
-    error_text, after_s = storable(outcome.error), protocol.seconds_of(outcome.pause_ns)
-    return Verdict(outcome=_OUTCOMES[outcome.status], error=error_text, after_s=after_s, final=outcome.final)
+    return Verdict(
+        outcome=_OUTCOMES[outcome.status],
+        error=storable(outcome.error),
+        after_s=protocol.seconds_of(outcome.pause_ns),
+        final=outcome.final,
+        cause=next((name for (_, name), cause in protocol.CAUSES.items() if cause in outcome._causes), ""),
+    )

@@ -11,7 +11,7 @@ from functools import partial
 from ...base.errors import CommandFailed, FencepostError
 from ...base.metadata import without_trace
 from ...client.lanes import REFUSALS
-from ...outbox.requests import ID_KNOWN, Answer, Wait
+from ...outbox.requests import Answer, Wait
 from ...outbox.state.codec import Command
 from ...outbox.state.record import TERMINAL
 from .journal import Journal, Recorded
@@ -177,7 +177,7 @@ class BulkRun:
                 self._end(row, Fate.UNKNOWN, error)
                 return
         self._on_progress()
-        replayed = replayed or answer.detail == ID_KNOWN
+        replayed = replayed or answer._was_known_to_resource
         fate, failure = Fate.REPLAYED if replayed else Fate.DONE, None
         if answer.code:
             fate = Fate.FAILED

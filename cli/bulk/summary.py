@@ -8,7 +8,8 @@ from typing import Any, NamedTuple
 from ...base import errors
 from ...base.errors import CommandFailed, FencepostError, Outcome
 from ...client.lanes import REFUSALS
-from ...outbox.state.revival import replacement_in
+from ...outbox.state.causes import Cause
+from ...outbox.state.phrases import causes_in
 from ..scheduled import NotDue
 from .layout import Skipped
 
@@ -71,7 +72,7 @@ class LineOutcome(NamedTuple):
     def was_replaced(self) -> bool:
         """Whether the line's command has failed, and another one has taken its place."""
         return self.status is not None and bool(
-            self.status.error and replacement_in(self.status.error, self.operation_id)
+            self.status.error and Cause.REPLACED in causes_in(self.status.error, self.operation_id)
         )
 
 

@@ -18,6 +18,7 @@ from ...outbox.state.backlog_limits import Limits
 from ...outbox.state.command_state import CommandState
 from ...outbox.state.loss_table import Lost
 from ...outbox.state.record import TERMINAL
+from ...outbox.state.runs import has_expired
 from ..invariants.outbox.losses import missing_effects
 from ..sim.registers import write
 from ..sim.users.clients import Client
@@ -222,7 +223,7 @@ class Liveness:
             policy = self._world.resources[resource].spec.dispatch if resource in self._world.resources else None
             blocks = policy is not None and policy.on_dead is OnDead.BLOCK
             dead = leader.machine.dead.get(resource, {}).values()
-            doubtful, letters = set[str](), [letter for letter in dead if blocks]
+            doubtful, letters = set[str](), [letter for letter in dead if blocks and not has_expired(letter)]
             for operation in pending.values():
                 ahead = (each for each in letters if each.lane_position < operation.lane_position)
                 if operation.state is CommandState.IN_DOUBT or any(each.lane == operation.lane != "" for each in ahead):

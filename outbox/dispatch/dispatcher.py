@@ -26,10 +26,12 @@ from ...base.errors import FenceError, ResourceUnavailable, StaleLeader
 from ...base.logs import get_logger
 from ...base.tracing import has_opentelemetry
 from ..capabilities import Capabilities, capabilities
-from ..resource import Attempt, AttemptOutcome, AttemptStatus, Guarantee, Overrun
+from ..resource import Attempt, AttemptOutcome, AttemptStatus, CallLost, Guarantee, Overrun
 from ..state.cancelling import is_being_cancelled
+from ..state.causes import Cause
 from ..state.codec import Command, Dispatch, DispatchRow, Outcome, OutcomeRow
 from ..state.command_state import CommandState
+from ..state.phrases import PASSED
 from ..state.record import TERMINAL, CommandRecord
 from ..state.redone import redone_execution
 from ..state.reuse import reuse_of
@@ -46,7 +48,6 @@ from .choosing.unknown_fields import lacks_field
 from .context import EffectsContext, ManagedResource
 from .gathering import Gathering
 from .health import HealthTracker
-from .in_doubt import PASSED
 from .late_successes import LateSuccess
 from .ledger_check import LedgerCheck
 from .policy import OnDead, began_ns, judge
@@ -369,20 +370,13 @@ class Dispatcher:
             # The leader's lease has lapsed. This node may regain it, so put the commands back in the queue.
             self._give_back(batch, "the leader had not heard a quorum when it was due")
             return
-        given_up = [""] * len(batch.commands)
-        if self.restored:
-            given_up = [PASSED if each.lane_position in self.restored.passed else "" for each in batch.commands]
-        if self._reports.is_restored and self._resource.guarantee is not Guarantee.FENCED:
-            expired = (self._reports.why_not_sent(each, self.retry_horizon_ns) for each in batch.commands)
-            given_up = [why or other for why, other in zip(given_up, expired, strict=True)]
-        for position, each in enumerate(batch.commands) if batch.doubts else ():
-            if each.index in batch.doubts and not given_up[position]:
-                given_up[position] = self._why_not_repeated(each, batch.doubts[each.index])
+        given_up: list[AttemptOutcome | None] = [None] * len(batch.commands)
+        if batch.doubts or self._reports.is_restored:
+            given_up = [self._given_up(each, batch.doubts.get(each.index)) for each in batch.commands]
         # A command whose cancellation was requested is never executed. If it cannot have been applied, recording it as
         # not attempted completes the cancellation.
         if any(given_up) or any(map(_CANCEL_NS, batch.commands)) or self._has_missed_deadline(batch):
-            doubts = [AttemptOutcome(AttemptStatus.DOUBT, b"", why, False) if why else _SKIPPED for why in given_up]
-            self._executed(batch, doubts, None)
+            self._executed(batch, [outcome or _SKIPPED for outcome in given_up], None)
             return
         authority, resource, traced = self._authority, self._resource, has_opentelemetry()
         successors = self._reports.successors(batch.commands)
@@ -432,6 +426,17 @@ class Dispatcher:
         inherited = command.term != self._authority.token.term
         latest_ns = self._cluster_time_ns() + (self._context.node_loop.time_uncertainty_ns() if inherited else 0)
         return max(max(latest_ns, self._proposer.latest_time_ns()) - began_ns(command), 1)
+
+    def _given_up(self, command: CommandRecord, doubt: Doubt | None) -> AttemptOutcome | None:
+        """The outcome of a command that goes in doubt instead of being sent."""
+        if self.restored and command.lane_position in self.restored.passed:
+            return AttemptOutcome(AttemptStatus.DOUBT, b"", PASSED, False)._because(Cause.PASSED)
+        why = ""
+        if self._reports.is_restored and self._resource.guarantee is not Guarantee.FENCED:
+            why = self._reports.why_not_sent(command, self.retry_horizon_ns)
+        if not why and doubt is not None:
+            why = self._why_not_repeated(command, doubt)
+        return AttemptOutcome(AttemptStatus.DOUBT, b"", why, False) if why else None
 
     def _why_not_repeated(self, command: CommandRecord, doubt: Doubt) -> str:
         """Why a command that may have been applied must not be repeated. Empty if a repeat is safe."""
@@ -510,7 +515,8 @@ class Dispatcher:
             # The resource recognises a repeat, so the unanswered attempt need not count against the retry limit.
             status, batch.no_response = AttemptStatus.NOT_ATTEMPTED, True
         batch.raised = True
-        return AttemptOutcome(status, b"", text, False)
+        outcome = AttemptOutcome(status, b"", text, False)
+        return outcome._because(error.cause) if isinstance(error, CallLost) else outcome
 
     def _give_back(self, batch: Batch, why: str) -> None:
         """Record the batch as not attempted."""

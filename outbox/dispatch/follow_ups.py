@@ -6,11 +6,12 @@ What a state machine has enqueued waits in the same queue.
 from collections.abc import Callable
 
 from ...base.token import FencingToken
+from ..state.causes import Cause
 from ..state.codec import Cancel, Definitions, Enqueued, OutboxEntry, Place
 from ..state.command_state import CommandState
 from ..state.follow_ups import enqueue_entry
 from ..state.on_end import MACHINE, OnEnd, OnEndByEffect, OnEndInLane, rows_of
-from ..state.operator_requests import BY_ENTRY
+from ..state.phrases import BY_ENTRY
 from ..state.record import CommandRecord
 from ..state.state import FollowUp
 from .context import EffectsContext
@@ -104,7 +105,7 @@ class FollowUps:
             return (place,)
         if command := self._context.machine.by_id.get(enqueued.id):
             self._before_cancel(command)
-        return Cancel(enqueued.id, self._token, False, f"{BY_ENTRY}{enqueued.index}", True), place
+        return Cancel(enqueued.id, self._token, False, f"{BY_ENTRY}{enqueued.index}", True, (Cause.BY_MACHINE,)), place
 
     @property
     def has_inherited(self) -> bool:

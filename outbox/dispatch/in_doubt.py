@@ -9,6 +9,7 @@ from ...base.errors import FenceError
 from ...base.logs import get_logger
 from ..capabilities import capabilities
 from ..resource import QUERY_FAILED, QueryableResource, QueryResult, QueryStatus, is_queryable
+from ..state.causes import Cause
 from ..state.codec import Resolve
 from ..state.command_state import CommandState
 from ..state.record import CommandRecord
@@ -25,8 +26,6 @@ from .proposing import propose
 _LOG = get_logger("fencepost.effects")
 _IN_DOUBT = CommandState.IN_DOUBT
 
-PASSED = "not executed: a later command of its lane took effect before the restore"
-"""The error of a command that ``restored_lanes`` has stopped. Later leaders read it from the state."""
 ASK_AGAIN_S = 5.0
 """The pause before a failed query is repeated."""
 REPEATS_PER_S = 2
@@ -177,4 +176,5 @@ class InDoubtResolver:
         exhausted = command.index in self._context.unanswered and policy.exhausted(
             command, now_ns, definition.horizon_ns
         )
-        return Ruling.NOT_DONE if (exhausted or command.error == PASSED) and not command.cancel_ns else Ruling.ABSENT
+        is_given_up = exhausted or Cause.PASSED in command.causes
+        return Ruling.NOT_DONE if is_given_up and not command.cancel_ns else Ruling.ABSENT

@@ -9,15 +9,15 @@ from ...base.units import SECOND
 from ...raft.ports import Randomness
 from ..resource import AttemptOutcome, AttemptStatus, Guarantee
 from ..state.backlog_limits import Limits
+from ..state.causes import Cause, Causes
 from ..state.codec import OutcomeRow
 from ..state.command_state import CommandState
 from ..state.delivery_ids import delivered
-from ..state.follow_ups import DROPPED
+from ..state.phrases import DROPPED, STORED_ANSWER
 from ..state.record import CommandRecord
-from ..state.revival import STORED_ANSWER
 from ..state.runs import Run, has_kept_its_place, run_index
 from ..state.transitions import AttemptVerdict
-from ..state.uncertainty import UNRECORDED, Doubt
+from ..state.uncertainty import Doubt
 from .calls.batch import storable
 from .choosing.interruptions import WORKERS_LOST_MAX, leaders_lost, workers_lost
 
@@ -25,12 +25,6 @@ RETRY_NS = 23 * 3600 * SECOND
 """How long a command is retried if neither its policy nor its resource sets a limit."""
 DEFAULT_ATTEMPTS = 10
 """A command gets this many attempts even after that time, which may have passed during a pause or an outage."""
-
-SUPERSEDED = "LANE_SUPERSEDED"
-"""Part of a ledger's refusal of a command whose lane has applied a later one."""
-
-OVERTAKEN = AttemptOutcome(AttemptStatus.NOT_ATTEMPTED, b"", "", False)
-"""The outcome of a follow-up that is dropped (see ``repeated_reports``). :func:`judge` checks for it by identity."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,13 +55,13 @@ class RetryPolicy:
         return command.lost_attempts >= self.lost_max and leaders_lost(command) >= self.lost_max // 2
 
     def exhausted(
-        self, command: CommandRecord, cluster_time_ns: int, horizon_ns: int, error: str = "", run: Run | None = None
+        self, command: CommandRecord, cluster_time_ns: int, horizon_ns: int, causes: Causes = (), run: Run | None = None
     ) -> str:
-        """Describes the limit that one more failure, with ``error``, would reach. Empty if the command may be retried.
+        """Describes the limit that one more failure, with ``causes``, would reach. Empty if the command may be retried.
 
         ``run`` has the time of the first attempt, if that is no longer in the command's history.
         """
-        if workers_lost(command, error) >= WORKERS_LOST_MAX:
+        if workers_lost(command) + (Cause.WORKER_LOST in causes) >= WORKERS_LOST_MAX:
             return f"it has lost its worker {WORKERS_LOST_MAX} times, and may be the cause"
         limit = DEFAULT_ATTEMPTS if self.max_attempts is None else self.max_attempts
         if command.failures + 1 < limit:
@@ -134,7 +128,7 @@ def began_ns(command: CommandRecord) -> int:
     Attempts before a redrive do not matter, because they are known not to have been applied.
     """
     rows, start = command.history, run_index(command)
-    if any(row.note == UNRECORDED and row.index > start for row in rows):
+    if command.has_had(Cause.UNRECORDED, after=start):
         if command.not_before_ns and start == command.index:
             return command.not_before_ns  # A row that a source has kept was due before it entered this log.
         redriven_ns = max((row.time_ns for row in rows if row.index == start), default=0)
@@ -185,9 +179,9 @@ def judge(
     status, result, error, replayed, pause_ns = outcome
     if status == AttemptStatus.SUCCEEDED:
         return OutcomeRow(command.index, attempt, AttemptVerdict.SUCCEEDED, result, "", 0)
-    if outcome is OVERTAKEN:
-        return OutcomeRow(command.index, attempt, AttemptVerdict.DROPPED, b"", DROPPED, 0)
-    error = storable(error)
+    error, causes = storable(error), outcome._causes
+    if Cause.DROPPED in causes:
+        return OutcomeRow(command.index, attempt, AttemptVerdict.DROPPED, b"", DROPPED, 0, causes)
     verdict = AttemptVerdict.RETRY
     # A refusal proves that no earlier attempt was applied only if it comes from a fenced resource, or is the resource's
     # answer for the operation id.
@@ -202,8 +196,9 @@ def judge(
         verdict = AttemptVerdict.IN_DOUBT if doubtful else AttemptVerdict.FAILED
         if replayed or outcome.final:
             verdict = AttemptVerdict.REJECTED
-        error += STORED_ANSWER if replayed else ""
-        if SUPERSEDED in error and not doubtful and has_kept_its_place(command):
+        if replayed:
+            error, causes = error + STORED_ANSWER, (*causes, Cause.STORED_ANSWER)
+        if Cause.SUPERSEDED in causes and not doubtful and has_kept_its_place(command):
             # Its lane had gone on under another ``on_dead``. A failure would be final, but a dead letter can be
             # redriven once more, to the end of the lane.
             verdict = AttemptVerdict.DEAD
@@ -215,7 +210,7 @@ def judge(
     elif status == AttemptStatus.UNKNOWN and guarantee is Guarantee.NAKED:
         # The resource does not deduplicate, so a retry could apply the command twice.
         verdict = AttemptVerdict.IN_DOUBT
-    elif limit := policy.exhausted(command, cluster_time_ns, horizon_ns, error, run):
+    elif limit := policy.exhausted(command, cluster_time_ns, horizon_ns, causes, run):
         # If an unanswered attempt may have been applied, the command goes in doubt. Reporting it as dead would invite
         # the client to submit it again under a new id.
         verdict = AttemptVerdict.IN_DOUBT if status == AttemptStatus.UNKNOWN or doubtful else AttemptVerdict.DEAD
@@ -229,4 +224,4 @@ def judge(
         # The command was not attempted. If there is an error, the resource was not ready, so back off without counting
         # a failure. Without an error, the command only waited for an earlier command in its lane.
         next_try_ns = cluster_time_ns + policy.pause_ns(attempt - 1, randomness)
-    return OutcomeRow(command.index, attempt, verdict, b"", error, next_try_ns)
+    return OutcomeRow(command.index, attempt, verdict, b"", error, next_try_ns, causes)

@@ -22,6 +22,8 @@ class NodeLoop(Protocol):
 
     def step_down(self, reason: str) -> None: ...
 
+    def feature_level(self) -> int: ...
+
     def is_sole_voter(self) -> bool: ...
 
     def holds_lease(self) -> bool: ...
@@ -58,7 +60,7 @@ def propose(
     deferred: bool = False,
 ) -> None:
     """Append ``entries``. Calls ``applied`` when the last one is applied, or ``failed`` if leadership ends first."""
-    data = [entry if isinstance(entry, bytes) else encode(entry) for entry in entries]
+    data = [entry if isinstance(entry, bytes) else encode(entry, proposer.feature_level()) for entry in entries]
     is_last = [False] * (len(entries) - 1) + [True]
     append = proposer.propose_deferred if deferred else proposer.propose_internal
     append(EntryKind.OUTBOX, data, CallbackSink(applied, failed), is_last)

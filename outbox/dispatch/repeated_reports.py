@@ -16,25 +16,27 @@ from collections.abc import Sequence
 
 from ...base.token import FIRST_INCARNATION, FencingToken
 from ..capabilities import Success, capabilities
-from ..requests import ID_KNOWN
 from ..resource import AttemptOutcome, AttemptStatus, FinalRejection, Guarantee, QueryStatus, Resource
+from ..state.causes import Cause
 from ..state.codec import OMITTED_RESULT, OutcomeRow
 from ..state.command_state import CommandState
 from ..state.follow_up_ids import is_stable_id, stable_id, times_entered
 from ..state.follow_ups import follow_ups_of, origin_of
 from ..state.on_end import is_follow_up_id
+from ..state.phrases import ID_KNOWN, UNRECORDED, replaced_note
 from ..state.record import AT_REST, CommandRecord, HistoryRow
 from ..state.replacement import may_have_been_replaced, replacement_ids
 from ..state.reuse import reuse_of
-from ..state.revival import ID_REFUSED, replaced_note
 from ..state.transitions import AttemptVerdict
-from ..state.uncertainty import UNRECORDED, incarnation_start
+from ..state.uncertainty import incarnation_start
 from .calls.batch import Batch
 from .calls.timeouts import ANSWER_TIMEOUT_S, bounded
 from .context import EffectsContext
-from .policy import OVERTAKEN, began_ns
+from .policy import began_ns
 
 _DELIVERED = AttemptOutcome(AttemptStatus.SUCCEEDED, OMITTED_RESULT, "", True)
+OVERTAKEN = AttemptOutcome(AttemptStatus.NOT_ATTEMPTED, b"", "", False)._because(Cause.DROPPED)
+_MARKS = {Cause.UNRECORDED: UNRECORDED, Cause.ID_KNOWN: ID_KNOWN}
 _MAY_HAVE_RUN = "it may have been applied before the restore"
 _KEY_EXPIRED = f"{_MAY_HAVE_RUN}, and its idempotency key may have expired"
 _ENDINGS_IN_ORDER = ("in-doubt", "dead", "failed", "cancelled", "succeeded")
@@ -43,8 +45,7 @@ _ENDINGS_IN_ORDER = ("in-doubt", "dead", "failed", "cancelled", "succeeded")
 
 def judged(command: CommandRecord, outcome: AttemptOutcome) -> AttemptOutcome:
     """The outcome to record. If a ledger refuses a stable id as already used, the follow-up counts as delivered."""
-    is_refused = outcome.status == AttemptStatus.FAILED and outcome.error.startswith(ID_REFUSED)
-    return _DELIVERED if is_refused and is_stable_id(command.operation_id) else outcome
+    return _DELIVERED if Cause.ID_REUSED in outcome._causes and is_stable_id(command.operation_id) else outcome
 
 
 class RepeatedReports:
@@ -71,19 +72,19 @@ class RepeatedReports:
         if not (self.is_restored or self._machine.retention.reuse_after_ns):
             return []
         return [
-            OutcomeRow(command.index, attempt.number, AttemptVerdict.NO_RESPONSE, b"", note, 0)
+            OutcomeRow(command.index, attempt.number, AttemptVerdict.NO_RESPONSE, b"", _MARKS[cause], 0, (cause,))
             for command, attempt, outcome in zip(batch.commands, batch.attempts, batch.outcomes, strict=True)
             if outcome.replayed
             and outcome.status == AttemptStatus.SUCCEEDED
             and not (command.index in batch.doubts or command.cancel_ns)
-            and (note := self._note_on_repeat(command))
+            and (cause := self._cause_of_repeat(command))
         ]
 
-    def _note_on_repeat(self, command: CommandRecord) -> str:
+    def _cause_of_repeat(self, command: CommandRecord) -> Cause | None:
         has_follow_ups = (command.resource, command.effect) in self._machine.on_end
         if has_follow_ups and self.start.may_have_lost(command.operation_id, command.submitted_ns):
-            return UNRECORDED
-        return ID_KNOWN if reuse_of(self._machine, command, self.start) else ""
+            return Cause.UNRECORDED
+        return Cause.ID_KNOWN if reuse_of(self._machine, command, self.start) else None
 
     def successors(self, commands: Sequence[CommandRecord]) -> dict[str, list[str]]:
         """For each command that may have been overtaken, the ids of the later endings or of the replacements."""
@@ -156,7 +157,7 @@ class RepeatedReports:
 def _replaced(replacements: list[str], applied: set[str]) -> AttemptOutcome:
     executed = next(each for each in replacements if each in applied)
     error = f"its replacement {executed!r} took effect before the restore{replaced_note(replacements[0])}"
-    return FinalRejection(AttemptStatus.FAILED, b"", error, False)
+    return FinalRejection(AttemptStatus.FAILED, b"", error, False)._because(Cause.REPLACED)
 
 
 def _has_unknown_past(command: CommandRecord) -> bool:
@@ -164,4 +165,4 @@ def _has_unknown_past(command: CommandRecord) -> bool:
 
     This can happen even with ``keep_rows``, because the last endings may not have been copied to the source.
     """
-    return any(row.note == UNRECORDED for row in command.rows)
+    return command.has_had(Cause.UNRECORDED)

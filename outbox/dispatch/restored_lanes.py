@@ -16,21 +16,20 @@ from operator import attrgetter
 from ...base.token import FencingToken
 from ...base.units import SECOND
 from ..resource import QueryResult, QueryStatus
+from ..state.causes import Cause
 from ..state.command_state import CommandState
 from ..state.record import CommandRecord
-from ..state.uncertainty import UNRECORDED, incarnation_start
+from ..state.uncertainty import incarnation_start
 from .choosing.queue import DispatchQueue
 from .context import EffectsContext
-from .in_doubt import ASK_AGAIN_S, PASSED, InDoubtResolver
-from .policy import SUPERSEDED
+from .in_doubt import ASK_AGAIN_S, InDoubtResolver
 
 _position = attrgetter("lane_position")
 
 
 def was_passed(command: CommandRecord) -> bool:
     """Whether the command's history shows that its lane has gone on without it. It cannot run at its old position."""
-    notes = (row.note for row in command.rows if row.index > command.lane_position)
-    return any(words in note for note in notes for words in (PASSED, SUPERSEDED, "LANE_FORGOTTEN"))
+    return command.has_had(Cause.PASSED, Cause.SUPERSEDED, Cause.LANE_MOVED, after=command.lane_position)
 
 
 @dataclass(slots=True)
@@ -94,7 +93,7 @@ class RestoredLanes:
     def _is_inherited(self, command: CommandRecord) -> bool:
         """Whether the command was due before the restore. One from a source's kept rows has only its mark to show."""
         in_backup = command.term < self._start.term and command.not_before_ns <= self._start.time_ns
-        return in_backup or any(row.note == UNRECORDED for row in command.rows)
+        return in_backup or command.has_had(Cause.UNRECORDED)
 
     def pump(self) -> None:
         if self._to_repeat and self._to_repeat[0].failed_ns + ASK_AGAIN_S * SECOND <= self._loop.cluster_time_ns():

@@ -26,6 +26,7 @@ from ..state.codec import (
 )
 from ..state.command_state import CommandState
 from ..state.record import TERMINAL, CommandRecord
+from ..state.runs import has_expired
 from ..state.transitions import AttemptVerdict
 from ..status import Cause
 from .activation import ActivationState, StageClock
@@ -332,7 +333,8 @@ class Tenure:
         """Whether a redrive should leave the command at its lane position, because its lane has waited for it."""
         session = self._sessions.get(command.resource)
         blocks = session is None or session.dispatcher.queue.dead_blocks
-        return blocks and command.state is CommandState.DEAD and bool(command.lane) and not was_passed(command)
+        has_waited = blocks and bool(command.lane) and not (was_passed(command) or has_expired(command))
+        return has_waited and command.state is CommandState.DEAD
 
     def claim_again(self, name: str, *, anew: bool = False) -> None:
         """Claim a resource's fence again, as after its restore. With ``anew``, a target that is gone is created."""

@@ -6,19 +6,20 @@ A leader proposes these entries before any claim, expiry or cancellation of its 
 from collections import Counter, defaultdict
 from collections.abc import Callable
 from functools import partial
-from itertools import chain, groupby
+from itertools import chain, groupby, pairwise
 from operator import attrgetter
 
 from ...base.logs import get_logger
 from ...base.token import FencingToken
 from ..capabilities import capabilities, overlooks_repeats
 from ..resource import Guarantee
+from ..state.causes import Cause
 from ..state.codec import ONLY_TO_CANCEL_NS, Cancel, Uncertain
 from ..state.command_state import CommandState
 from ..state.follow_ups import origin_of
 from ..state.receipt import enqueuing_entry
 from ..state.record import AT_REST, CommandRecord
-from ..state.uncertainty import UNRECORDED, incarnation_start, is_of_earlier_record
+from ..state.uncertainty import incarnation_start, is_of_earlier_record
 from .context import EffectsContext, ManagedResource
 from .policy import began_ns
 from .proposing import propose
@@ -122,7 +123,7 @@ class UnrecordedAttempts:
         if not self._start.term or (delivery := commands.get(operation_id)) is None:
             return
         cause = commands.get(origin_of(delivery) or "") or delivery
-        is_new = cause.error == UNRECORDED and delivery.term >= self._start.term  # The restore has put it in doubt.
+        is_new = _is_doubt_of_restore(cause) and delivery.term >= self._start.term
         due_ns = cause.not_before_ns or cause.submitted_ns
         due_ns = min(due_ns, cause.cancel_ns or due_ns)
         if due_ns <= self._start.time_ns and not is_new and self._was_there_before(cause, due_ns):
@@ -218,3 +219,9 @@ class UnrecordedAttempts:
         guarantee = active.guarantee if active else managed.resource.guarantee if managed else None
         in_doubt |= guarantee == Guarantee.NAKED
         return Uncertain(name, token, [each.index for each in commands], in_doubt)
+
+
+def _is_doubt_of_restore(command: CommandRecord) -> bool:
+    """Whether the command's latest ending is that a restore has put it in doubt."""
+    endings = [row for before, row in pairwise(command.rows) if row.state in AT_REST and row.state != before.state]
+    return bool(endings) and endings[-1].state == CommandState.IN_DOUBT and Cause.UNRECORDED in endings[-1].causes

@@ -10,13 +10,12 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from ...base.errors import NotFound
 from ...base.redaction import code_in
 from ...base.settings import format_duration
 from ...base.units import SECOND
 from ...base.values import suggested
+from ..row_errors import WORDS_OF_UNNAMED, RowError, kind_of
 from ..state.follow_ups import origin_of
-from ..state.loss_table import EFFECT_LOST, ROW_WAS_LOST
 from ..state.record import CommandRecord
 from ..state.state import Contradiction
 from ..status import WARNING_SHARE, Finding, Severity
@@ -38,10 +37,8 @@ INACTIVE_NS = 5 * SECOND
 REFILL_NS = 5 * SECOND
 """A source that holds back rows for a resource with nothing to do takes some within this time."""
 REFUSED_REMEDY = "in fencepost_outbox, correct each refused row and set its error to NULL, or delete it"
-AFTER_CANCELLATION = "cannot be used again after its cancellation"
-"""These words are in the error of a row that was written after its id was cancelled. The remedy comes after them."""
 _REDO_REMEDY = (
-    f"rows with {EFFECT_LOST} go on once their effects are redone or given up; see:  fencepost cluster losses"
+    f"rows with {RowError.EFFECT_LOST} go on once their effects are redone or given up; see:  fencepost cluster losses"
 )
 _UNDEFINED_REMEDY = "correct the row if the name is wrong; for a new effect, define it and run:  fencepost node reload"
 _UNUSABLE_REMEDY = "add what it lacks, or correct its definition and run:  fencepost node reload"
@@ -315,17 +312,17 @@ def _of_source(name: str, source: SourceFacts, facts: Facts) -> Iterator[Finding
         yield found(Severity.DEGRADED if stuck else Severity.NOTICE, "held-rows", message, remedy)
     if source.first_refused:
         row_id, error = source.first_refused
-        remedy = _UNDEFINED_REMEDY if error.startswith(f"{NotFound.code}:") else _row_remedy(error)
+        remedy = _UNDEFINED_REMEDY if kind_of(error) is RowError.UNDEFINED else _row_remedy(error)
         yield found(Severity.DEGRADED, "errors", f"row {row_id} was refused: {code_in(error)}", remedy)
     if cause := source.shortfall:
         yield found(Severity.DEGRADED, "missing-migration", cause.message, cause.remedy)
 
 
 def _row_remedy(error: str) -> str:
-    for cause in (ROW_WAS_LOST, AFTER_CANCELLATION):
-        if cause in error:
-            return error.partition(f"{cause}; ")[2] or REFUSED_REMEDY
-    return _REDO_REMEDY if error.startswith(f"{EFFECT_LOST}:") else REFUSED_REMEDY
+    """Some rows' errors end in a remedy of their own."""
+    if (kind := kind_of(error)) in WORDS_OF_UNNAMED:
+        return error.rpartition(f"{WORDS_OF_UNNAMED[kind]}; ")[2]
+    return _REDO_REMEDY if kind is RowError.EFFECT_LOST else REFUSED_REMEDY
 
 
 def _makes_room(hold: Hold, facts: Facts) -> bool:

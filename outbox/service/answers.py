@@ -16,7 +16,6 @@ from ...raft.node.waiters.proposals import ProposalSink
 from ..requests import (
     COMMIT_NOTICE,
     DONE_WITH_NOTICE,
-    ID_KNOWN,
     Answer,
     AnswerStatus,
     Connection,
@@ -24,21 +23,23 @@ from ..requests import (
     SubmitRequest,
     Wait,
 )
+from ..state.causes import Cause
 from ..state.changes import Changes
 from ..state.codec import OMITTED_RESULT
 from ..state.command_state import CommandState
 from ..state.listing import records_at
 from ..state.machine import Expired, OutboxMachine, SubmitResult
+from ..state.phrases import ID_KNOWN
 from ..state.record import AT_REST, TERMINAL, CommandRecord
 from ..state.replacement import NotReplaced, Replaced
 from ..state.revival import may_be_revived, replaced_by
-from ..state.uncertainty import UNRECORDED, Doubt, incarnation_start, may_have_been_applied
+from ..state.uncertainty import Doubt, incarnation_start, may_have_been_applied
 from .admission import Admission
 
 _DONE = int(AnswerStatus.DONE)
 _UNTIL_ACCEPTED, _UNTIL_DONE = int(Wait.ACCEPTED), int(Wait.DONE)
 _IN_DOUBT, _DEAD, _SUCCEEDED, _LEADER = CommandState.IN_DOUBT, CommandState.DEAD, CommandState.SUCCEEDED, Role.LEADER
-_MARKS = (ID_KNOWN, UNRECORDED)
+_MARKS = frozenset({Cause.ID_KNOWN, Cause.UNRECORDED})
 _DISPATCHED = CommandState.DISPATCHED
 """A new command can have this state already (see ``dispatch.early``). Its submitter is still told "committed"."""
 _UNSUCCESSFUL = TERMINAL - {CommandState.SUCCEEDED}
@@ -277,7 +278,8 @@ def _unknown_answer(request_id: int, command: CommandRecord, replayed: bool, why
 def _done_answer(request_id: int, command: CommandRecord, replayed: bool, reuses_ids: bool) -> Answer:
     failed = command.state in _UNSUCCESSFUL
     # A reused id is new to the log. If the resource knew it, the leader has left a mark just before the success.
-    known = reuses_ids and command.state is _SUCCEEDED and len(command.rows) > 1 and command.rows[-2].note in _MARKS
+    may_be_marked = reuses_ids and command.state is _SUCCEEDED and len(command.rows) > 1
+    known = may_be_marked and not _MARKS.isdisjoint(command.rows[-2].causes)
     fields = (
         request_id,
         _DONE,

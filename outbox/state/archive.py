@@ -93,8 +93,8 @@ class Archive:
 
     # -- adding ------------------------------------------------------------------------------------
 
-    def append(self, commands: list[CommandRecord]) -> Block:
-        head, data = encode_block(commands)
+    def append(self, commands: list[CommandRecord], level: int) -> Block:
+        head, data = encode_block(commands, level)
         block = self.loose_block(data)
         self.register(block, head)
         block.note_texts([each.lane for each in commands], [each.error for each in commands])

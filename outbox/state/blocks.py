@@ -14,9 +14,10 @@ import google_crc32c
 import msgspec
 
 from ...base.errors import StorageCorrupt
+from ...base.levels import CAUSES_LEVEL
 from ...raft.core.contents import REPAIR_VOLUME, Volume
 from .command_state import CommandState
-from .record import CommandRecord, HistoryRow, RecordOfRow, as_stored, attach_metadata
+from .record import CommandRecord, HistoryRow, RecordOfRow, as_stored, attach_metadata, without_causes
 
 
 class Run(msgspec.Struct, array_like=True, gc=False):
@@ -96,9 +97,11 @@ _shared = attrgetter("rows", "submitted_ns", "term", "effect")
 _NO_ROWS = msgspec.Raw(_encode([]))
 
 
-def encode_block(commands: list[CommandRecord]) -> tuple[Head, bytes]:
+def encode_block(commands: list[CommandRecord], level: int) -> tuple[Head, bytes]:
     runs: list[Run] = []
     records: list[Any] = []
+    if level < CAUSES_LEVEL:
+        commands = list(map(without_causes, commands))
     for is_full, alike in groupby(commands, lambda each: each.stored_digest != b""):
         if is_full:
             records += (full := list(alike))

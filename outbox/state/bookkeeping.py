@@ -5,6 +5,7 @@ from collections import deque
 from ...base.levels import FIRST_ENDING_LEVEL
 from ...base.token import FencingToken
 from ...raft.core.entry import Entry
+from .causes import Causes
 from .command_state import CommandState
 from .loss_table import CommandLoss
 from .on_end import has_no_caller
@@ -75,6 +76,7 @@ def finish_change(
     attempt: int,
     token: FencingToken | None,
     note: str,
+    causes: Causes | None = (),
 ) -> None:
     """Move the command to the state ``after``, and add a row to its history."""
     counts, before = state.counts[command.resource], command.state
@@ -84,7 +86,7 @@ def finish_change(
     backlog = state.backlogs[command.resource]
     backlog.count(command, (before in TERMINAL) - (after in TERMINAL))
     backlog.track(command)
-    command.rows.append(HistoryRow(entry.index, entry.time_ns, after, attempt, token, note))
+    command.rows.append(HistoryRow(entry.index, entry.time_ns, after, attempt, token, note, state.stated(causes)))
     state.hash_sum += counters_hash(command) + schedule_hash(command)
     state.hash_sum = sum_of(state.hash_sum + kept_row_hash(command, command.rows[-1]))
     trim_history(state, [command])

@@ -11,11 +11,13 @@ from typing import Annotated, Any, Literal, NamedTuple, cast
 import msgspec
 
 from ...base.errors import CommandInvalid, UnknownEntry
+from ...base.levels import CAUSES_LEVEL, FIRST_LEVEL
 from ...base.metadata import NO_METADATA, CarriesMetadata, add_trace, check_metadata, plain_metadata
 from ...base.names import check_name
 from ...base.token import FencingToken
 from ...base.values import InvalidValue, check_limits
 from ...raft.core.entry import new_tuple
+from .causes import Causes
 from .command_state import CommandState
 from .loss_table import LossStatus, Lost
 from .on_end import FOLLOW_UP_PREFIX, OnEnd, OnEndInLane, is_follow_up_id
@@ -141,6 +143,7 @@ class OutcomeRow(NamedTuple):
     error: str
     next_try_ns: int
     """The cluster time of the next attempt, if the command is to be retried."""
+    causes: Causes | None = None
 
 
 class Outcome(NamedTuple):
@@ -188,6 +191,7 @@ class Cancel(NamedTuple):
     note: str
     also_in_doubt: bool = False
     """Whether a command in doubt records the request, and so is never retried. Needs feature level 4."""
+    causes: Causes | None = None
 
 
 class Redrive(NamedTuple):
@@ -199,6 +203,7 @@ class Redrive(NamedTuple):
     """Whether a request to cancel the command prevails. Needs feature level 5."""
     in_place: bool = False
     """Whether a dead letter keeps its lane position, instead of going to the end of its lane. Needs feature level 9."""
+    causes: Causes | None = None
 
 
 class Retry(NamedTuple):
@@ -221,6 +226,7 @@ class Resolve(NamedTuple):
     """The token of the leader that queried; None for an operator's decision."""
     result: bytes
     note: str
+    causes: Causes | None = None
 
 
 class Discard(NamedTuple):
@@ -243,8 +249,8 @@ class Many(NamedTuple):
     ids: list[str]
 
     @classmethod
-    def of(cls, request: Cancel | Resolve | Discard, ids: list[str]) -> Many:
-        return cls(_KIND_OF[type(request)], encode(request._replace(operation_id=""))[2:], ids)
+    def of(cls, request: Cancel | Resolve | Discard, ids: list[str], level: int = FIRST_LEVEL) -> Many:
+        return cls(_KIND_OF[type(request)], encode(request._replace(operation_id=""), level)[2:], ids)
 
     @property
     def request(self) -> Cancel | Resolve | Discard:
@@ -414,6 +420,12 @@ class LostEnding(NamedTuple):
     cancel: bool
     """Whether somebody had asked to cancel the command."""
     discarded: bool
+    causes: Causes | None = None
+
+    @property
+    def stored(self) -> tuple[Any, ...]:
+        """The fields that are encoded. Older versions lack the last one."""
+        return tuple(self[:-1] if self.causes is None else self)
 
 
 class Tick(NamedTuple):
@@ -513,6 +525,8 @@ _HEADS = {kind: bytes((FORMAT_VERSION, kind)) for kind in _KIND_OF.values()}
 _DECODERS: dict[bytes, msgspec.msgpack.Decoder[Any]] = {
     _HEADS[kind]: msgspec.msgpack.Decoder(made) for made, kind in _KIND_OF.items()
 }
+_FIELDS_AT_FIRST = {Cancel: 4, Redrive: 2, Definitions: 2, Retention: 2}
+"""Older versions lack the further fields of these entries, so those are left out while they are false."""
 SUBMIT_HEAD = _HEADS[SUBMIT]
 REPLACE_HEAD = _HEADS[REPLACE]
 _SUBMIT_DECODER = _DECODERS[SUBMIT_HEAD]
@@ -543,7 +557,8 @@ _PLAIN_DECODERS: dict[bytes, msgspec.msgpack.Decoder[Any]] = {
 }
 
 
-def encode(entry: OutboxEntry) -> bytes:
+def encode(entry: OutboxEntry, level: int = FIRST_LEVEL) -> bytes:
+    """From feature level 10 on, an entry states its causes, even if it has none. Below, its words stand for them."""
     if isinstance(entry, Command):
         # Unpacking fails if Command gains a field, which therefore cannot be left out of the log by accident.
         operation_id, resource, effect, lane, payload, not_before_ns, deadline_ns = entry
@@ -554,12 +569,16 @@ def encode(entry: OutboxEntry) -> bytes:
         return SUBMIT_HEAD + _ENCODER.encode(entry)
     if type(entry) is Enqueue and not entry.follow_up_id:
         return _HEADS[ENQUEUE] + _ENCODER.encode(())
-    if isinstance(entry, Redrive) and not (entry.unless_cancelled or entry.in_place):
-        return _HEADS[REDRIVE] + _ENCODER.encode(entry[:2])
-    # Older versions lack the last field of these.
-    if isinstance(entry, (Cancel, Redrive, Definitions, Retention)) and not entry[-1]:
-        return _HEADS[_KIND_OF[type(entry)]] + _ENCODER.encode(entry[:-1])
-    return _HEADS[_KIND_OF[type(entry)]] + _ENCODER.encode(entry)
+    fields: tuple[Any, ...] = entry
+    if isinstance(entry, Outcome):
+        states = level >= CAUSES_LEVEL
+        fields = *entry[:2], [(*row[:6], row[6] or ()) if row[2] and states else row[:6] for row in entry.rows]
+    elif isinstance(entry, (Cancel, Redrive, Resolve, LostEnding)):
+        fields = (*entry[:-1], entry.causes or ()) if level >= CAUSES_LEVEL else entry[:-1]
+    if level < CAUSES_LEVEL and (least := _FIELDS_AT_FIRST.get(type(entry))):
+        while len(fields) > least and not fields[-1]:
+            fields = fields[:-1]
+    return _HEADS[_KIND_OF[type(entry)]] + _ENCODER.encode(fields)
 
 
 def entry_type_of(data: bytes) -> int:
@@ -598,6 +617,8 @@ def decode(data: bytes, *, plain: bool = False) -> OutboxEntry:
             return with_metadata(Command(*fields[:7]), fields[7] or NO_METADATA)
         entry: OutboxEntry = decoder.decode(memoryview(data)[2:])
     except msgspec.DecodeError as error:
+        if plain:  # Plain rows have no room for causes.
+            return decode(data)
         raise UnknownEntry(f"outbox entry that cannot be decoded: {error}") from error
     return entry
 

@@ -5,12 +5,14 @@ It needs feature level 9. The word covers the command's replacements too, and ho
 
 from ...raft.core.entry import Entry
 from .bookkeeping import is_current
+from .causes import Cause
 from .codec import Resolve
 from .contradictions import was_contradicted
+from .phrases import CONFIRMED
 from .record import TERMINAL, CommandRecord
-from .revival import amend
+from .revival import amend, remarked
 from .state import OutboxState
-from .uncertainty import Doubt, IncarnationStart, confirmation_note, incarnation_start, may_have_been_applied
+from .uncertainty import Doubt, IncarnationStart, incarnation_start, may_have_been_applied
 
 
 def awaits_confirmation(state: OutboxState, command: CommandRecord, start: IncarnationStart) -> bool:
@@ -24,6 +26,5 @@ def apply_confirmation(state: OutboxState, entry: Entry, command: CommandRecord,
     if (token := resolve.token) is None or not is_current(state, entry, command.resource, token):
         return
     if awaits_confirmation(state, command, incarnation_start(state, *token, entry.time_ns)):
-        *earlier, last = command.rows
-        note = f"{last.note}; {confirmation_note(token.incarnation)}{resolve.note}".removeprefix("; ")
-        amend(state, entry, command, rows=[*earlier, last._replace(note=note)], maybe_applied=False)
+        note, cause = f"{CONFIRMED}{token.incarnation}: {resolve.note}", (Cause.CONFIRMED, str(token.incarnation))
+        amend(state, entry, command, rows=remarked(state, command, note, cause), maybe_applied=False)

@@ -6,11 +6,13 @@ operator dismisses it, also if the command is forgotten first.
 """
 
 from ...raft.core.entry import Entry
+from .causes import Cause
 from .codec import Dismiss, Late
 from .command_state import CommandState
 from .corrections import is_resolved_by_operator
+from .phrases import CONTRADICTED
 from .record import TERMINAL, CommandRecord
-from .revival import amend, replaced_by
+from .revival import amend, remarked, replaced_by
 from .state import Contradiction, OutboxState
 from .state_digest import record_hash, sum_of
 
@@ -18,8 +20,6 @@ RESULT_BYTES_NOTED = 200
 """How much of the late result the command's history shows."""
 
 _SUCCEEDED = CommandState.SUCCEEDED
-_CONTRADICTED = "contradicted by the late success of attempt "
-"""A part of a history note. It is replicated, so it cannot be reworded."""
 
 
 def attempted_command(state: OutboxState, operation_id: str, position: int) -> CommandRecord | None:
@@ -46,7 +46,7 @@ def contradiction_of(command: CommandRecord, position: int) -> Contradiction | N
 
 def was_contradicted(command: CommandRecord) -> bool:
     """Whether an attempt has succeeded after the command's ending, even if an operator has dismissed that."""
-    return _has_note(command, _CONTRADICTED)
+    return command.has_had(Cause.CONTRADICTED)
 
 
 def apply_late(state: OutboxState, entry: Entry, late: Late) -> None:
@@ -54,13 +54,14 @@ def apply_late(state: OutboxState, entry: Entry, late: Late) -> None:
         command = attempted_command(state, operation_id, position)
         if command is None or (found := contradiction_of(command, position)) is None:
             continue
-        note = f"{_CONTRADICTED}{attempt}, with the result "
-        if _has_note(command, note):
+        cause = Cause.CONTRADICTED, str(attempt)
+        if any(cause in row.causes for row in command.rows):
             continue  # This is a duplicate from a leader that was deposed before it saw its first report applied.
         # The command's final state cannot change. Setting ``maybe_applied`` keeps the command from being replaced,
         # which would repeat its effect.
         maybe_applied = command.maybe_applied or command.state is not _SUCCEEDED
-        _add_note(state, entry, command, note + (result.decode(errors="replace") or "null"), maybe_applied)
+        note = f"{CONTRADICTED}{attempt}, with the result {result.decode(errors='replace') or 'null'}"
+        amend(state, entry, command, rows=remarked(state, command, note, cause), maybe_applied=maybe_applied)
         _remove(state, operation_id)
         state.contradictions[operation_id] = found
         state.hash_sum = sum_of(state.hash_sum + record_hash(found))
@@ -69,20 +70,11 @@ def apply_late(state: OutboxState, entry: Entry, late: Late) -> None:
 def apply_dismiss(state: OutboxState, entry: Entry, dismiss: Dismiss) -> None:
     command = state.commands.get(dismiss.operation_id)
     if _remove(state, dismiss.operation_id) and command is not None and was_contradicted(command):
-        _add_note(state, entry, command, f"contradiction dismissed: {dismiss.note}".rstrip(": "), command.maybe_applied)
+        note = f"contradiction dismissed: {dismiss.note}".rstrip(": ")
+        amend(state, entry, command, rows=remarked(state, command, note))
 
 
 def _remove(state: OutboxState, operation_id: str) -> bool:
     if found := state.contradictions.pop(operation_id, None):
         state.hash_sum = sum_of(state.hash_sum - record_hash(found))
     return found is not None
-
-
-def _has_note(command: CommandRecord, text: str) -> bool:
-    return any(text in row.note for row in command.rows)
-
-
-def _add_note(state: OutboxState, entry: Entry, command: CommandRecord, note: str, maybe_applied: bool) -> None:
-    *earlier, last = command.history
-    rows = [*earlier, last._replace(note=f"{last.note}; {note}".removeprefix("; "))]
-    amend(state, entry, command, rows=rows, maybe_applied=maybe_applied)

@@ -6,6 +6,7 @@ is no new ending. The follow-up gets a new payload and keeps its id and its plac
 
 from ...base.levels import AMENDMENT_LEVEL
 from ...raft.core.entry import Entry
+from .causes import Cause
 from .codec import Resolve, digest_fields
 from .command_state import CommandState
 from .follow_ups import follow_ups_of, payload_for
@@ -14,11 +15,9 @@ from .revival import amend, may_be_revived
 from .state import OutboxState
 from .uncertainty import may_have_been_applied
 
-_BY_OPERATOR = "resolved as done"
-
 
 def is_resolved_by_operator(command: CommandRecord) -> bool:
-    return command.rows[-1].note.startswith(_BY_OPERATOR)
+    return Cause.RESOLVED_DONE in command.rows[-1].causes
 
 
 def failing_follow_up(state: OutboxState, command: CommandRecord) -> CommandRecord | None:

@@ -19,6 +19,7 @@ from ...base.levels import IN_LANE_LEVEL, LINKED_FOLLOW_UPS_LEVEL, OMITTED_REQUE
 from ...base.values import InvalidValue, parse
 from ...raft.core.entry import Entry
 from .bookkeeping import HISTORY_ROWS_MAX, drop_loss, put_loss
+from .causes import Cause
 from .codec import LANE_BYTES_MAX, OMITTED_RESULT, PAYLOAD_BYTES_MAX, Definitions, Enqueue, Enqueued, digest_fields
 from .command_state import CommandState
 from .enqueued import record_of
@@ -31,8 +32,6 @@ from .record import AT_REST, TERMINAL, CommandRecord, HistoryRow, attach_metadat
 from .state import FollowUp, OutboxState
 from .state_digest import command_hash_sum, follow_up_hash, sum_of
 
-DROPPED = "not executed: the resource may have had a later ending of its command before the restore"
-"""The error of a follow-up that was dropped, and so gets no follow-up of its own. It cannot be reworded."""
 _LAST_ENDINGS = (CommandState.SUCCEEDED, CommandState.CANCELLED)
 """The states after which a command has no further follow-up, unless its lost effect is redone."""
 _UNDELIVERED = (CommandState.DEAD, CommandState.FAILED, CommandState.CANCELLED)
@@ -69,7 +68,7 @@ def create_follow_ups(state: OutboxState, entry: Entry, changed: list[CommandRec
         on_end = state.on_end.get((command.resource, command.effect))
         if on_end is None or command.state not in on_end.states:
             continue
-        if DROPPED in command.error and is_stable_id(command.operation_id):
+        if command.error and Cause.DROPPED in command.causes and is_stable_id(command.operation_id):
             continue
         if command.rows[-2].state == command.state:
             # The state has not changed. This happens, for example, when a dead letter is marked as possibly applied.

@@ -21,8 +21,9 @@ from msgspec import DecodeError
 from ...base.levels import DOUBT_LEVEL, FENCED_TERMS_LEVEL
 from ...base.token import FencingToken
 from ...raft.core.entry import Entry, new_tuple
-from . import earlier_levels
+from . import earlier_levels, phrases
 from .bookkeeping import FENCED, begin_change, expand, finish_change, is_current, remember, trim_history
+from .causes import Cause
 from .codec import (
     RECEIPT_HEAD,
     SUBMIT_HEAD,
@@ -47,9 +48,6 @@ from .state_digest import counters_hash, record_hash, row_hash, row_prefix_crc, 
 from .tables import ID_PARTS, INDEX_BITS
 from .transitions import STRENGTH, TAKE_OVER_BY_GUARANTEE, TRANSITIONS, AttemptVerdict, Trigger
 from .uncertainty import Doubt, may_have_been_applied
-
-TOOK_OVER = "took over from token"
-"""Part of the history note of an attempt that was lost with its leader. It is replicated, so it cannot be reworded."""
 
 _COMMITTED = CommandState.COMMITTED
 _DISPATCHED = CommandState.DISPATCHED
@@ -113,7 +111,7 @@ def apply_command(state: OutboxState, entry: Entry, command: Command) -> SubmitR
         index,
         entry.term,
         time_ns,
-        rows=[new_tuple(HistoryRow, (index, time_ns, _COMMITTED, 0, None, ""))],
+        rows=[new_tuple(HistoryRow, (index, time_ns, _COMMITTED, 0, None, "", None))],
         lane_position=index,
         not_before_ns=not_before_ns,
         deadline_ns=deadline_ns,
@@ -186,8 +184,8 @@ def apply_dispatch(state: OutboxState, entry: Entry, dispatch: Dispatch) -> list
     counts, captures, attempted = state.counts[resource], state.captures, state.backlogs[resource].attempted
     index, time_ns = entry.index, entry.time_ns
     prefix_crc, hash_sum = row_prefix_crc(index, time_ns, _DISPATCHED, token), state.hash_sum
-    shared = [new_tuple(HistoryRow, (index, time_ns, _DISPATCHED, 1, token, ""))]
-    changed, expanded = [], []
+    shared = [new_tuple(HistoryRow, (index, time_ns, _DISPATCHED, 1, token, "", None))]
+    changed, expanded, stated = [], [], state.stated()
     for command_index, attempt in rows:
         command = pending.get(command_index)
         if command is None or command.attempt + 1 != attempt or command.state not in _ON_DISPATCH:
@@ -209,7 +207,7 @@ def apply_dispatch(state: OutboxState, entry: Entry, dispatch: Dispatch) -> list
             hash_sum -= counters_hash(command)
             command.next_try_ns = 0
             hash_sum += counters_hash(command)
-        command.rows.append(new_tuple(HistoryRow, (index, time_ns, _DISPATCHED, attempt, token, "")))
+        command.rows.append(new_tuple(HistoryRow, (index, time_ns, _DISPATCHED, attempt, token, "", stated)))
         hash_sum += row_hash(prefix_crc, command_index, attempt, "")
         expanded.append(command)
     state.hash_sum = sum_of(hash_sum)
@@ -233,11 +231,11 @@ def apply_outcome(state: OutboxState, entry: Entry, outcome: Outcome) -> list[Co
     index, time_ns = entry.index, entry.time_ns
     prefix_crc = row_prefix_crc(index, time_ns, _SUCCEEDED, token)
     hash_sum = 0  # This sums the digest changes of successes only. _fail() updates the digest itself.
-    success = new_tuple(HistoryRow, (index, time_ns, _SUCCEEDED, 1, token, ""))
+    success = new_tuple(HistoryRow, (index, time_ns, _SUCCEEDED, 1, token, "", None))
     dispatched = shared = _NO_ROWS
     changed, expanded, compact = [], [], []
     for row in rows:
-        command_index, attempt, verdict, result, _, _ = row
+        command_index, attempt, verdict, result = row[:4]
         command = pending.get(command_index) or dead.get(command_index)
         if command is None:  # The command is unknown or already final.
             continue
@@ -280,7 +278,7 @@ def apply_outcome(state: OutboxState, entry: Entry, outcome: Outcome) -> list[Co
         if command.token is None or token > command.token:
             command.token = token
         counts[_SUCCEEDED] += 1
-        command.rows.append(new_tuple(HistoryRow, (index, time_ns, _SUCCEEDED, attempt, token, note)))
+        command.rows.append(new_tuple(HistoryRow, (index, time_ns, _SUCCEEDED, attempt, token, note, state.stated())))
         hash_sum += row_hash(prefix_crc, command_index, attempt, note, result)
         state.ended.append(command)
         expanded.append(command)
@@ -320,7 +318,7 @@ def _fail(state: OutboxState, entry: Entry, token: FencingToken, command: Comman
             command.error = note = f"cancelled: {row.error}".rstrip(": ")
     if after is CommandState.RETRY_WAIT:
         command.next_try_ns = row.next_try_ns
-    finish_change(state, entry, command, after, row.attempt, token, note)
+    finish_change(state, entry, command, after, row.attempt, token, note, row.causes)
     return True
 
 
@@ -370,8 +368,8 @@ def apply_activation(state: OutboxState, entry: Entry, activation: Activation) -
         ):
             # The command may have been applied, and its cancel request forbids another attempt.
             after = CommandState.IN_DOUBT
-        note = f"{activation.holder} {TOOK_OVER} {command.token}"
-        finish_change(state, entry, command, after, command.attempt, token, note)
+        note = f"{activation.holder} {phrases.TOOK_OVER} {command.token}"
+        finish_change(state, entry, command, after, command.attempt, token, note, (Cause.LEADER_LOST,))
         changed.append(command)
     in_doubt = sum(1 for command in changed if command.state is CommandState.IN_DOUBT)
     remember(

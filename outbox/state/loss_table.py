@@ -6,13 +6,7 @@ from enum import StrEnum
 
 from msgspec import Struct
 
-from ...base.errors import EffectLost
 from .on_end import is_follow_up_id
-
-EFFECT_LOST = EffectLost.code
-"""The code in the error of a row that has come back, and whose command waits to be executed again."""
-ROW_WAS_LOST = "belongs to a command whose row the database has lost"
-"""A part of the error of a row that has the id of such a command."""
 
 
 class Lost(StrEnum):

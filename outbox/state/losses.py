@@ -6,11 +6,13 @@ from msgspec.structs import replace
 
 from ...raft.core.entry import Entry
 from .bookkeeping import begin_change, drop_loss, is_current, put_loss
+from .causes import Cause
 from .codec import Abandon, Cancel, Losses, Redo
 from .command_state import CommandState
 from .follow_ups import find_command, follow_ups_of, has_newer_ending
 from .loss_table import CommandLoss, LossStatus, Lost
 from .operator_requests import apply_cancel, run_again
+from .phrases import ROW_LOST
 from .record import CommandRecord
 from .revival import revive
 from .state import FollowUp, OutboxState
@@ -19,7 +21,6 @@ from .transitions import TRANSITIONS, Trigger
 
 NAMED_AT_ONCE = 64
 """The most commands that a leader names in one of these entries. Applying may read the archive for each."""
-_ROW_WAS_LOST = "its row was lost"
 
 
 def apply_losses(state: OutboxState, entry: Entry, change: Losses) -> None:
@@ -60,14 +61,15 @@ def apply_abandon(state: OutboxState, entry: Entry, abandon: Abandon) -> list[Co
             drop_loss(state, loss)
         else:
             put_loss(state, replace(loss, status=LossStatus.ABANDONED))
-            note = f"{_ROW_WAS_LOST}: {abandon.note}".rstrip(": ")
-            changed += apply_cancel(state, entry, Cancel(name, abandon.token, False, note, True), marks_id=False)
+            note = f"{ROW_LOST}: {abandon.note}".rstrip(": ")
+            cancel = Cancel(name, abandon.token, False, note, True, (Cause.ROW_LOST,))
+            changed += apply_cancel(state, entry, cancel, marks_id=False)
     return changed
 
 
 def is_cancelled_as_lost(command: CommandRecord) -> bool:
     """Whether the command has not run only because an operator gave up its lost row."""
-    return command.state is CommandState.CANCELLED and any(_ROW_WAS_LOST in row.note for row in command.rows)
+    return command.state is CommandState.CANCELLED and command.has_had(Cause.ROW_LOST)
 
 
 def _accept_replaced(state: OutboxState, command: CommandRecord) -> None:

@@ -8,14 +8,15 @@ have kept about such commands waits in the state, and the entry that creates one
 from ...base.token import FencingToken
 from ...raft.core.entry import Entry
 from .bookkeeping import begin_change, finish_change
+from .causes import Cause, without
 from .codec import LostEnding
 from .command_state import CommandState
 from .on_end import is_follow_up_id
+from .phrases import DISMISSED, UNRECORDED, stated_or_in
 from .record import CommandRecord
-from .revival import DISMISSED, dismiss
+from .revival import dismiss
 from .state import OutboxState
 from .state_digest import record_hash, sum_of
-from .uncertainty import UNRECORDED
 
 _OF_ANOTHER = "not executed: before the restore, its id belonged to a command with other content"
 """The error of a dead letter. It is replicated, so it cannot be reworded."""
@@ -46,17 +47,19 @@ def end_as_before(state: OutboxState, entry: Entry, command: CommandRecord) -> b
     state.hash_sum -= record_hash(ending)
     if ending.digest != command.digest and not is_follow_up_id(command.operation_id):
         # It may be the same work with a newer value, or new work under a number that the machine has given out again.
-        ending = ending._replace(state=_DEAD, error=_OF_ANOTHER, cancel=False, discarded=False)
+        ending = ending._replace(state=_DEAD, error=_OF_ANOTHER, cancel=False, discarded=False, causes=())
     # No leader has the term 0, so the history shows that none of this log has executed the command.
     token, steps = FencingToken(ending.incarnation, 0), _DISCARD if ending.discarded else _STEPS.get(ending.state, ())
     begin_change(state, command)
     command.maybe_applied, command.cancel_ns = not steps, entry.time_ns if ending.cancel else 0
-    finish_change(state, entry, command, command.state, 0, token, UNRECORDED)
+    finish_change(state, entry, command, command.state, 0, token, UNRECORDED, (Cause.UNRECORDED,))
+    causes = stated_or_in(ending.causes, ending.error, command.operation_id)
+    error = ending.error.removesuffix(DISMISSED) if Cause.DISMISSED in causes else ending.error
     for step in steps:
         begin_change(state, command)
         command.attempt += step is _DISPATCHED
-        command.token, command.error = token, ending.error.removesuffix(DISMISSED)
-        finish_change(state, entry, command, step, command.attempt, token, command.error)
-    if ending.error.endswith(DISMISSED) and state.is_failed_follow_up(command):
+        command.token, command.error = token, error
+        finish_change(state, entry, command, step, command.attempt, token, error, without(causes, Cause.DISMISSED))
+    if Cause.DISMISSED in causes and state.is_failed_follow_up(command):
         dismiss(state, entry, command, "discarded before the restore")
     return bool(steps)

@@ -8,8 +8,9 @@ from typing import Any
 
 from ...base.levels import AMENDMENT_LEVEL, DOUBT_LEVEL, LATE_CANCEL_LEVEL, REVIVAL_LEVEL, VERDICTS_LEVEL
 from ...raft.core.entry import Entry
-from . import earlier_levels
+from . import earlier_levels, phrases
 from .bookkeeping import begin_change, finish_change, is_current
+from .causes import Cause, Causes, extended
 from .codec import CANCEL, DISCARD, RESOLVE, Cancel, Discard, Expiry, Many, Redrive, Resolve, Retry, unknown_entry
 from .command_state import CommandState
 from .confirmations import apply_confirmation
@@ -20,14 +21,10 @@ from .on_end import is_timer
 from .receipt import was_invalid
 from .record import TERMINAL, CommandRecord
 from .revival import amend, dismiss, may_be_revived, revive
-from .runs import REDRIVEN
 from .state import OutboxState
 from .transitions import TRANSITIONS, Ruling, Trigger
 from .uncertainty import may_have_been_applied
 from .untouched import cancel_untouched
-
-BY_ENTRY = "cancelled by entry "
-"""How the note of a cancellation begins that the application's machine has enqueued."""
 
 _COMMITTED = CommandState.COMMITTED
 _IN_DOUBT = CommandState.IN_DOUBT
@@ -58,23 +55,23 @@ def apply_cancel(state: OutboxState, entry: Entry, cancel: Cancel, *, marks_id: 
     begin_change(state, command)
     command.next_try_ns = command.next_try_ns if trigger is Trigger.CANCEL_LATER else 0
     command.cancel_ns = entry.time_ns
-    note = cancel.note or "cancelled"
-    if trigger is Trigger.CANCEL_LATER:
-        note = f"asked to be cancelled: {cancel.note}".rstrip(": ")
-    elif trigger is Trigger.CANCEL_UNSURE:
-        note = f"asked to be cancelled, and an attempt may have been applied: {cancel.note}".rstrip(": ")
+    note, causes = cancel.note or "cancelled", cancel.causes
+    if trigger is not Trigger.CANCEL:
+        doubt = ", and an attempt may have been applied" if trigger is Trigger.CANCEL_UNSURE else ""
+        note = f"{phrases.CANCEL_ASKED}{doubt}: {cancel.note}".rstrip(": ")
+        causes = extended(causes, Cause.CANCEL_ASKED)
     if trigger is not Trigger.CANCEL_LATER:
         command.error = note
     if trigger is Trigger.CANCEL and state.level >= DOUBT_LEVEL:
         command.maybe_applied = False  # The leader's query has ruled out the unanswered attempts.
-    finish_change(state, entry, command, after, command.attempt, command.token, note)
+    finish_change(state, entry, command, after, command.attempt, command.token, note, causes)
     return [command]
 
 
 def _is_timer_of_sender(state: OutboxState, command: CommandRecord, cancel: Cancel) -> bool:
     """Whether the machine cancels a timer of its own."""
-    is_own = is_timer(command.resource, command.effect) and cancel.note.startswith(BY_ENTRY)
-    return is_own and state.level >= VERDICTS_LEVEL
+    is_its_timer = is_timer(command.resource, command.effect) and state.level >= VERDICTS_LEVEL
+    return is_its_timer and Cause.BY_MACHINE in phrases.stated_or_in(cancel.causes, cancel.note)
 
 
 def would_keep_cancel(state: OutboxState, command: CommandRecord) -> bool:
@@ -126,11 +123,20 @@ def apply_redrive(state: OutboxState, entry: Entry, redrive: Redrive) -> list[Co
     else:
         return []
     begin_change(state, command)
-    run_again(state, entry, command, f"{REDRIVEN}: {redrive.note}".rstrip(": "), in_place=in_place)
+    note = f"{phrases.REDRIVEN}: {redrive.note}".rstrip(": ")
+    run_again(state, entry, command, note, extended(redrive.causes, Cause.REDRIVEN), in_place=in_place)
     return [command]
 
 
-def run_again(state: OutboxState, entry: Entry, command: CommandRecord, note: str, *, in_place: bool = False) -> None:
+def run_again(
+    state: OutboxState,
+    entry: Entry,
+    command: CommandRecord,
+    note: str,
+    causes: Causes | None = (),
+    *,
+    in_place: bool = False,
+) -> None:
     """Finish the change that puts an ended command at the end of its lane, or back at its old position."""
     if in_place:
         state.put_back.append(command)
@@ -141,7 +147,7 @@ def run_again(state: OutboxState, entry: Entry, command: CommandRecord, note: st
     command.maybe_applied = False
     command.error = ""
     state.pending[command.resource][command.index] = command
-    finish_change(state, entry, command, _COMMITTED, command.attempt, command.token, note)
+    finish_change(state, entry, command, _COMMITTED, command.attempt, command.token, note, causes)
 
 
 def apply_discard(state: OutboxState, entry: Entry, discard: Discard) -> list[CommandRecord]:
@@ -179,16 +185,20 @@ def apply_resolve(state: OutboxState, entry: Entry, resolve: Resolve) -> list[Co
     ):
         return []  # The query's answer is stale: it is from an earlier term, or about an earlier attempt.
     finding = Ruling(resolve.finding)
-    who = "resolved as" if resolve.token is None else "its resource says"
+    who = phrases.RESOLVED if resolve.token is None else "its resource says"
     word = "done" if finding is Ruling.DONE else "failed" if resolve.token is None else "not applied"
     note = f"{who} {word}: {resolve.note}".rstrip(": ")
+    causes = resolve.causes
+    if resolve.token is None:
+        causes = extended(causes, Cause.RESOLVED_DONE if finding is Ruling.DONE else Cause.RESOLVED_FAILED)
     begin_change(state, command)
     command.maybe_applied = False
     trigger = {Ruling.DONE: Trigger.SUCCESS, Ruling.NOT_DONE: Trigger.GIVE_UP}.get(finding, Trigger.ABSENT)
     if trigger is Trigger.ABSENT and command.cancel_ns:
         trigger = Trigger.DROP
     elif trigger is Trigger.ABSENT and 0 < command.deadline_ns <= entry.time_ns:
-        trigger, note = Trigger.GIVE_UP, f"its deadline passed while it was in doubt; {note}"
+        trigger, note = Trigger.GIVE_UP, f"{phrases.EXPIRED} while it was in doubt; {note}"
+        causes = extended(causes, Cause.EXPIRED)
     if trigger is Trigger.SUCCESS:
         command.result, command.error = resolve.result, ""
     elif trigger is Trigger.ABSENT:
@@ -196,7 +206,7 @@ def apply_resolve(state: OutboxState, entry: Entry, resolve: Resolve) -> list[Co
     else:
         command.error = note
     after = TRANSITIONS[trigger][command.state]
-    finish_change(state, entry, command, after, command.attempt, command.token, note)
+    finish_change(state, entry, command, after, command.attempt, command.token, note, causes)
     return [command]
 
 
@@ -231,8 +241,8 @@ def apply_expiry(state: OutboxState, entry: Entry, expiry: Expiry) -> list[Comma
             after = _IN_DOUBT  # An attempt may have been applied, and no further attempt will find out.
         begin_change(state, command)
         command.next_try_ns = 0
-        command.error = f"its deadline passed before attempt {command.attempt + 1}"
-        finish_change(state, entry, command, after, command.attempt, command.token, command.error)
+        command.error = f"{phrases.EXPIRED} before attempt {command.attempt + 1}"
+        finish_change(state, entry, command, after, command.attempt, command.token, command.error, (Cause.EXPIRED,))
         changed.append(command)
     return changed
 

@@ -4,12 +4,14 @@ from collections.abc import Mapping
 from typing import Any, ClassVar, NamedTuple
 
 from msgspec import Struct, field
-from msgspec.structs import astuple
+from msgspec.structs import astuple, replace
 
 from ...base.metadata import NO_METADATA
 from ...base.token import FencingToken
+from .causes import Cause, Causes, kind_of
 from .codec import Command, digest_fields
 from .command_state import CommandState
+from .phrases import stated_or_in
 
 TERMINAL = frozenset({CommandState.SUCCEEDED, CommandState.FAILED, CommandState.DEAD, CommandState.CANCELLED})
 
@@ -32,6 +34,12 @@ class HistoryRow(NamedTuple):
     attempt: int
     token: FencingToken | None
     note: str
+    stated: Causes | None = None
+    """None below feature level 10, and in the rows of a compact record."""
+
+    @property
+    def causes(self) -> Causes:
+        return stated_or_in(self.stated, self.note)
 
 
 class CommandRecord(Struct, array_like=True, eq=False, gc=False, forbid_unknown_fields=True):
@@ -93,6 +101,15 @@ class CommandRecord(Struct, array_like=True, eq=False, gc=False, forbid_unknown_
         """Whether the command is executed only after its dispatch entry has committed, even at a fenced resource."""
         return self.deadline_ns > 0 or self.not_before_ns > 0
 
+    @property
+    def causes(self) -> Causes:
+        """The causes of the command's latest change, and so of its ending if it has ended."""
+        return stated_or_in(self.rows[-1].stated if self.rows else (), self.error, self.operation_id)
+
+    def has_had(self, *causes: Cause, after: int = 0) -> bool:
+        """Whether a history row with a log index above ``after`` has one of the causes."""
+        return any(kind_of(each) in causes for row in self.rows if row.index > after for each in row.causes)
+
     def is_command(self, command: Command) -> bool:
         """Whether this record is for the same command. Comparing fields avoids hashing a large payload."""
         return (
@@ -127,6 +144,12 @@ def attach_metadata(command: CommandRecord, metadata: Mapping[str, str], receipt
         return command
     fields: tuple[Any, ...] = (*astuple(command), dict(metadata), receipt)
     return RecordOfRow(*fields) if receipt else RecordWithMetadata(*fields[:-1])
+
+
+def without_causes(command: CommandRecord) -> CommandRecord:
+    """A copy that encodes as it must below feature level 10, where a history row has one field less."""
+    rows: Any = [row[:-1] for row in command.rows]
+    return replace(command, rows=rows)
 
 
 def as_stored(command: RecordOfRow) -> CommandRecord:

@@ -9,15 +9,17 @@ from typing import NamedTuple, cast
 from ...base.errors import CommandInvalid, UnknownEntry
 from ...raft.core.entry import Entry
 from .bookkeeping import begin_change, finish_change
+from .causes import Cause
 from .codec import Command, Replace, decode, decode_submission
 from .command_state import CommandState
 from .follow_ups import create_follow_ups
 from .lifecycle import Expired, SubmitResult, apply_command
 from .loss_table import Lost
 from .on_end import is_follow_up_id
+from .phrases import replaced_note
 from .record import TERMINAL, CommandRecord
 from .related_ids import replacement_id
-from .revival import FROM_THE_LEDGER, KEY_REUSED, amend, replaced_by, replaced_note
+from .revival import amend, remarked, replaced_by
 from .state import OutboxState
 from .uncertainty import Doubt, IncarnationStart, incarnation_start, may_have_been_applied
 
@@ -26,6 +28,7 @@ REPLACEMENTS_MAX = 9
 MAY_BE_REDRIVEN = "it may have been redriven before a restore"
 
 _DEAD, _FAILED, _SUCCEEDED = CommandState.DEAD, CommandState.FAILED, CommandState.SUCCEEDED
+_ID_IS_TAKEN = frozenset({Cause.ID_REUSED, Cause.KEY_REUSED, Cause.SUPERSEDED})
 
 
 class Replaced(NamedTuple):
@@ -81,8 +84,7 @@ def why_irreplaceable(state: OutboxState, original: CommandRecord, new: Command,
     # Only the leader knows whether a ledger has ruled out a lost id, so it checks that before a client sends the entry.
     if (doubt := may_have_been_applied(state, original, start.term, start)) not in (Doubt.NONE, Doubt.LOST_ID):
         return MAY_BE_REDRIVEN if doubt is Doubt.RESTORE else "an attempt may have been applied"
-    errors = (original.error, *(row.note for row in original.rows))
-    if any(each.startswith(FROM_THE_LEDGER) or KEY_REUSED in each for each in errors):
+    if original.has_had(*_ID_IS_TAKEN) or not _ID_IS_TAKEN.isdisjoint(original.causes):
         return "the resource may have executed another command with its id"
     return "" if replacement_id(original.operation_id) else "its id is too long for the suffix of a replacement"
 
@@ -142,11 +144,12 @@ def apply_replace(
         if original.operation_id in state.by_id:
             state.ended.remove(original)
             state.ended.append(original)
-        amend(state, entry, original, error=error, finished_ns=entry.time_ns)
+        rows = remarked(state, original, "", Cause.REPLACED)
+        amend(state, entry, original, error=error, rows=rows, finished_ns=entry.time_ns)
         return Replaced(submitted, [])
     begin_change(state, original)
     original.error = error
     note = f"replaced by {command.operation_id}"
-    finish_change(state, entry, original, _FAILED, original.attempt, original.token, note)
+    finish_change(state, entry, original, _FAILED, original.attempt, original.token, note, (Cause.REPLACED,))
     create_follow_ups(state, entry, [original])
     return Replaced(submitted, [original])

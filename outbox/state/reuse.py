@@ -4,12 +4,13 @@ A ledger keeps a record for an unknown time after the cluster has freed its id, 
 """
 
 from ..resource import Reuse
+from .causes import Cause
 from .delivery_ids import delivered
 from .forgotten_ids import DAY_NS, could_return
 from .record import CommandRecord
 from .retention import SPARED_NS
 from .state import OutboxState
-from .uncertainty import UNRECORDED, IncarnationStart
+from .uncertainty import IncarnationStart
 
 
 def reuse_of(state: OutboxState, command: CommandRecord, start: IncarnationStart) -> Reuse | None:
@@ -27,5 +28,5 @@ def reuse_of(state: OutboxState, command: CommandRecord, start: IncarnationStart
     own = (each.time_ns for each in state.activations if each.activation.token.incarnation == start.incarnation)
     released_ns = next(own, command.submitted_ns)
     resubmitted_until_ns = released_ns + max(retention.window_ns or SPARED_NS, retention.reuse_after_ns, DAY_NS)
-    may_repeat = command.submitted_ns <= resubmitted_until_ns or any(row.note == UNRECORDED for row in command.rows)
+    may_repeat = command.submitted_ns <= resubmitted_until_ns or command.has_had(Cause.UNRECORDED)
     return Reuse(start.incarnation if may_repeat else 0, start.incarnation, command.index)

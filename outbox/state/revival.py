@@ -8,46 +8,23 @@ from ...base.levels import DOUBT_LEVEL, REPLACEMENT_LEVEL
 from ...raft.core.entry import Entry
 from ...raft.core.level import SUPPORTED_LEVEL
 from .bookkeeping import expand
+from .causes import Cause
 from .command_state import CommandState
 from .on_end import has_no_caller
-from .record import TERMINAL, CommandRecord
+from .phrases import DISMISSED
+from .record import TERMINAL, CommandRecord, HistoryRow
 from .related_ids import replacement_id
 from .state import OutboxState
 from .state_digest import command_hash_sum, hidden_hash, sum_of
 
-STORED_ANSWER = " (the resource's stored answer)"
-"""A suffix for the error text, added when the resource only repeated its stored answer to an earlier request.
-
-The state machine tests for this suffix, so it cannot be reworded.
-"""
-DISMISSED = " (dismissed by an operator)"
-"""A suffix for the error text of a failed follow-up that was discarded. It cannot be reworded either."""
-ID_REFUSED = "OPERATION_ID_REUSED"
-"""Starts the error text if a ledger has applied another command under the id."""
-FROM_THE_LEDGER = (ID_REFUSED, "LANE_SUPERSEDED")
-KEY_REUSED = "its key was used for another request"
-"""These words are in the error text if the target reports that the idempotency key was used for another request, which
-may have been executed. They are replicated state, so they cannot be reworded."""
-_REPLACED = " (replaced by "
-
-
-def replaced_note(successor: str) -> str:
-    """The suffix for the error text of a command that was replaced. It is replicated, so it cannot be reworded."""
-    return f"{_REPLACED}{successor})"
-
 
 def replaced_by(command: CommandRecord) -> str:
     """The id of the command's replacement, or empty if it has none."""
-    return replacement_in(command.error, command.operation_id)
-
-
-def replacement_in(error: str, operation_id: str) -> str:
-    successor = replacement_id(operation_id) if _REPLACED in error else ""
-    return successor if successor and error.endswith(replaced_note(successor)) else ""
+    return replacement_id(command.operation_id) if Cause.REPLACED in command.causes else ""
 
 
 def was_dismissed(command: CommandRecord, level: int) -> bool:
-    return command.error.endswith(DISMISSED) and has_no_caller(command.operation_id, level)
+    return Cause.DISMISSED in command.causes and has_no_caller(command.operation_id, level)
 
 
 def why_final(command: CommandRecord, level: int) -> str:
@@ -58,7 +35,7 @@ def why_final(command: CommandRecord, level: int) -> str:
         return "it was discarded, which is permanent"
     if level < DOUBT_LEVEL and (command.maybe_applied or command.lost_attempts):
         return "an earlier attempt went unanswered, so sending it again needs feature level 4"
-    if command.error.endswith(STORED_ANSWER) or command.error.startswith(FROM_THE_LEDGER):
+    if not {Cause.STORED_ANSWER, Cause.ID_REUSED, Cause.SUPERSEDED}.isdisjoint(command.causes):
         return "the resource answered from its record of an earlier request, so it is not sent again"
     return ""
 
@@ -102,10 +79,19 @@ def amend(state: OutboxState, entry: Entry, command: CommandRecord, **fields: ob
     state.hash_sum = sum_of(state.hash_sum - before + command_hash_sum(command))
 
 
+def remarked(
+    state: OutboxState, command: CommandRecord, note: str, *causes: Cause | tuple[Cause, str]
+) -> list[HistoryRow]:
+    """The command's history, with this note and these causes added to its last row."""
+    *earlier, last = command.history
+    note = f"{last.note}; {note}".removeprefix("; ") if note else last.note
+    stated = state.stated(tuple(dict.fromkeys((*last.causes, *command.causes, *causes))))
+    return [*earlier, last._replace(note=note, stated=stated)]
+
+
 def dismiss(state: OutboxState, entry: Entry, follow_up: CommandRecord, note: str) -> None:
     """Let a failed follow-up go the way of other failed commands. Its retention starts now."""
-    *earlier, last = follow_up.rows
-    rows = [*earlier, last._replace(note=f"{last.note}; {note}".removeprefix("; "))]
+    rows = remarked(state, follow_up, note, Cause.DISMISSED)
     amend(state, entry, follow_up, error=follow_up.error + DISMISSED, rows=rows, finished_ns=entry.time_ns)
     del state.failed_follow_ups[follow_up.resource][follow_up.index]
     state.ended.append(follow_up)

@@ -5,12 +5,11 @@ They come from the command's history. A long history loses its oldest rows, so t
 
 from typing import NamedTuple
 
+from .causes import Cause
 from .command_state import CommandState
 from .record import AT_REST, CommandRecord
 
 ATTEMPTS_NOTED = 3
-REDRIVEN = "redriven"
-"""How the history note of a redrive begins."""
 
 
 class Run(NamedTuple):
@@ -37,12 +36,18 @@ def run_index(command: CommandRecord) -> int:
 
     It is above the lane position only after a redrive in place, and only while the history still has that row.
     """
-    redrives = (row for row in command.rows if row.state == CommandState.COMMITTED and row.note.startswith(REDRIVEN))
+    redrives = (row for row in command.rows if row.state == CommandState.COMMITTED and Cause.REDRIVEN in row.causes)
     return max([command.lane_position, *(row.index for row in redrives)])
 
 
 def has_kept_its_place(command: CommandRecord) -> bool:
     return run_index(command) > command.lane_position
+
+
+def has_expired(command: CommandRecord) -> bool:
+    """Whether the command's deadline has ended its latest run. As a dead letter, it then holds up no lane."""
+    start = run_index(command)
+    return any(Cause.EXPIRED in row.causes for row in command.rows if row.index > start and row.state in AT_REST)
 
 
 def note_run(runs: dict[int, Run], command: CommandRecord) -> None:

@@ -55,9 +55,9 @@ def _archive(state: OutboxState, finished: int, block_weight: int) -> None:
     # A remainder of less than half a block is added to the previous block.
     last_cut = bisect_left(sums, sums[-1] - block_weight // 2 + 1)
     while (end := bisect_left(sums, sums[start] + block_weight)) < last_cut:
-        hash_sum += state.archive.append(commands[start:end]).hash
+        hash_sum += state.archive.append(commands[start:end], state.level).hash
         start = end
-    state.hash_sum = sum_of(hash_sum + state.archive.append(commands[start:]).hash)
+    state.hash_sum = sum_of(hash_sum + state.archive.append(commands[start:], state.level).hash)
 
 
 def _take(state: OutboxState, allowance: int, count: int) -> tuple[list[CommandRecord], list[int]]:

@@ -11,14 +11,14 @@ from typing import NamedTuple
 import msgspec
 
 from ...base.errors import StateMiscounted, StorageCorrupt, StorageFormatUnknown
-from ...base.levels import ADDITIONS_LEVEL, FOLLOW_UPS_LEVEL, RUNS_LEVEL
+from ...base.levels import ADDITIONS_LEVEL, CAUSES_LEVEL, FOLLOW_UPS_LEVEL, RUNS_LEVEL
 from ...raft.core.contents import Contents, Volume, VolumeName
 from .blocks import Block
 from .codec import Activation, BeginCancel, Enqueued, LostEnding, Retention
 from .forgotten_ids import FIRST_VOLUME, StoredIds
 from .loss_table import CommandLoss
 from .on_end import OnEnd, OnEndInLane, by_effect, rows_of
-from .record import FINAL, CommandRecord, RecordOfRow, as_stored
+from .record import FINAL, CommandRecord, RecordOfRow, as_stored, without_causes
 from .retention import forget_run
 from .rounds import Rounds
 from .runs import Run
@@ -31,7 +31,7 @@ Version 4 added the archive and compact commands. Version 5 added the chunk of :
 Version 6 added two fields to that chunk. Version 7 is that of feature level 5. Version 8 added receipts, losses,
 the commands of state machines, failed follow-ups, and the times that health needs.
 Version 9 is that of feature level 7. Version 10 added the selections that are being cancelled,
-contradictions and rounds. Version 11 added the ids of forgotten commands."""
+contradictions and rounds. Version 11 added the ids of forgotten commands, and version 12 causes."""
 _VERSION_OF_LEVEL = {1: 3, 2: 4, 3: 5, 4: 6, 5: 7, 6: 8, 7: 9, 8: 10, 9: 11, 10: 12}
 """The version that is written at each feature level."""
 _LEVEL_OF_VERSION = {version: level for level, version in _VERSION_OF_LEVEL.items()}
@@ -175,7 +175,8 @@ def _level_chunks(state: OutboxState) -> Iterable[bytes]:
         chunks.append(_IDS + _ENCODER.encode((state.forgotten_ids.stored(), state.spared, state.stable_ids_ns)))
     blocks = (_BLOCK + each.read(0, each.name.size) for each in loose)
     losses = _table_chunks(_LOSSES, list(state.losses.by_number.values()))
-    return chain(chunks, follow_ups, blocks, losses, _table_chunks(_LOST_ENDINGS, list(state.lost_endings.values())))
+    lost_endings = _table_chunks(_LOST_ENDINGS, [each.stored for each in state.lost_endings.values()])
+    return chain(chunks, follow_ups, blocks, losses, lost_endings)
 
 
 def _table_chunks(kind: bytes, table: list[object]) -> Iterator[bytes]:
@@ -206,7 +207,7 @@ def _body(head: Head, records: Iterable[CommandRecord], middle: Iterable[bytes],
     yield from middle
     part: list[CommandRecord] = []
     size = 0
-    for record in records:
+    for record in records if level >= CAUSES_LEVEL else map(without_causes, records):
         part.append(record)
         size += len(record.payload) + len(record.result)
         if len(part) == COMMANDS_PER_CHUNK or size >= CHUNK_BYTES:

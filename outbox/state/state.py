@@ -6,10 +6,11 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
-from ...base.levels import ARCHIVE_LEVEL
+from ...base.levels import ARCHIVE_LEVEL, CAUSES_LEVEL
 from .archive import Archive
 from .backlog import Backlog, Unplaced
 from .capture import Captures
+from .causes import Causes
 from .codec import Activation, BeginCancel, Election, Enqueued, LostEnding, Retention
 from .command_state import CommandState
 from .forgotten_ids import ForgottenIds
@@ -191,6 +192,10 @@ class OutboxState:
     def compact(self) -> bool:
         """Whether the feature level allows compact command records and the archive."""
         return self.level >= ARCHIVE_LEVEL
+
+    def stated(self, causes: Causes | None = ()) -> Causes | None:
+        """What a new history row with these causes stores."""
+        return causes if self.level >= CAUSES_LEVEL else None
 
     @property
     def incarnation(self) -> int:

@@ -103,7 +103,7 @@ def schedule_hash(command: CommandRecord) -> int:
 
 
 def record_hash(record: _Record) -> int:
-    crc = _crc_of(_RECORD_TAGS[type(record)] + _encode(record.stored if type(record) is Retention else record))
+    crc = _crc_of(_RECORD_TAGS[type(record)] + _encode(getattr(record, "stored", record)))
     return crc * crc
 
 
@@ -125,7 +125,8 @@ def kept_row_hash(command: CommandRecord, row: HistoryRow) -> int:
     """The :func:`row_hash` of an existing history row. A success that was redone has lost its result."""
     result = command.result if row.state == _SUCCEEDED and row is command.rows[-1] else b""
     prefix_crc = row_prefix_crc(row.index, row.time_ns, row.state, row.token or NO_TOKEN)
-    return row_hash(prefix_crc, command.index, row.attempt, row.note, result)
+    causes = _encode(row.stated) if row.stated else b""
+    return row_hash(prefix_crc, command.index, row.attempt, row.note, result + causes)
 
 
 def command_hash_sum(command: CommandRecord) -> int:

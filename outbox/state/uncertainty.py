@@ -12,20 +12,19 @@ from ...base.token import FIRST_INCARNATION
 from ...raft.core.entry import Entry
 from . import earlier_levels
 from .bookkeeping import HISTORY_ROWS_MAX, begin_change, finish_change, is_current
+from .causes import Cause
 from .codec import Uncertain
 from .command_state import CommandState
 from .delivery_ids import delivered
 from .follow_up_ids import DEV_INCARNATIONS_FROM
 from .on_end import is_follow_up_id, is_timer
 from .operation_id import believed_time_ns, has_uuid_variant
+from .phrases import UNRECORDED
 from .record import AT_REST, TERMINAL, CommandRecord
 from .revival import may_be_revived
 from .runs import run_index
 from .state import OutboxState
 from .transitions import TRANSITIONS, Trigger
-
-UNRECORDED = "an attempt may have been applied without a record, for example before a restore"
-"""The history note of a command that may have run without a record. It is replicated, so it cannot be reworded."""
 
 LOOKED_AHEAD = 256
 """How many unfinished commands are searched for a scheduled one. Cancel entries depend on it, so it cannot change."""
@@ -157,15 +156,10 @@ def may_have_been_applied(
     return Doubt.EARLIER_LEADER if fenced and not _is_behind_scheduled(state, command) else Doubt.NONE
 
 
-def confirmation_note(incarnation: int) -> str:
-    """The part of a history note that records an operator's confirmation. It cannot be reworded."""
-    return f"confirmed as not applied before incarnation {incarnation}: "
-
-
 def is_confirmed(state: OutboxState, command: CommandRecord, start: IncarnationStart) -> bool:
     """Whether an operator has confirmed that the time before this incarnation gave the command no effect."""
-    note = confirmation_note(start.incarnation)
-    return state.level >= CONFIRMATION_LEVEL and any(note in row.note for row in command.rows)
+    confirmation = Cause.CONFIRMED, str(start.incarnation)
+    return state.level >= CONFIRMATION_LEVEL and any(confirmation in row.causes for row in command.rows)
 
 
 def _may_repeat_lost_id(state: OutboxState, command: CommandRecord, start: IncarnationStart) -> bool:
@@ -180,8 +174,8 @@ def _may_repeat_lost_id(state: OutboxState, command: CommandRecord, start: Incar
     for row in (row for row in command.rows if row.time_ns > start.time_ns):
         # A redrive's row has the token of the last attempt. If that is from before the restore, the redrive has needed
         # the word of an operator or the resource.
-        is_redrive = row.note.startswith("redriven") and row.token and row.token.incarnation < start.incarnation
-        if is_redrive or row.note.startswith("resolved as failed"):
+        is_redrive = Cause.REDRIVEN in row.causes and row.token and row.token.incarnation < start.incarnation
+        if is_redrive or Cause.RESOLVED_FAILED in row.causes:
             return False
     return True
 
@@ -205,7 +199,7 @@ def _may_have_been_redriven(command: CommandRecord, start: IncarnationStart) -> 
     if command.token is None or not may_be_revived(command):
         return False
     # A failure that a source has kept is recorded again with the new token, but before the first activation.
-    was_kept = command.rows[-1].time_ns <= start.time_ns and any(row.note == UNRECORDED for row in command.rows)
+    was_kept = command.rows[-1].time_ns <= start.time_ns and command.has_had(Cause.UNRECORDED)
     return was_kept or command.token.incarnation < start.incarnation
 
 
@@ -236,6 +230,6 @@ def apply_uncertain(state: OutboxState, entry: Entry, uncertain: Uncertain) -> l
         command.maybe_applied = True
         if after is CommandState.IN_DOUBT:
             command.next_try_ns, command.error = 0, UNRECORDED
-        finish_change(state, entry, command, after, command.attempt, uncertain.token, UNRECORDED)
+        finish_change(state, entry, command, after, command.attempt, uncertain.token, UNRECORDED, (Cause.UNRECORDED,))
         changed.append(command)
     return changed

@@ -37,9 +37,9 @@ def cancel_untouched(state: OutboxState, entry: Entry, cancel: Cancel, ids: list
         for command in commands:
             state.captures.keep(command)
     time_ns, note, pending = entry.time_ns, cancel.note or "cancelled", state.pending[resource]
-    row = HistoryRow(entry.index, time_ns, _CANCELLED, 0, None, note)
+    row = HistoryRow(entry.index, time_ns, _CANCELLED, 0, None, note, state.stated(cancel.causes))
     for command in commands:
-        submission = new_tuple(HistoryRow, (command.index, command.submitted_ns, _COMMITTED, 0, None, ""))
+        submission = new_tuple(HistoryRow, (command.index, command.submitted_ns, _COMMITTED, 0, None, "", None))
         command.rows, command.stored_digest = [submission, row], command.digest
         command.state, command.error = _CANCELLED, note
         command.cancel_ns = command.finished_ns = time_ns

@@ -109,6 +109,9 @@ class RaftLoop:
 
     # -- state -------------------------------------------------------------------------------------
 
+    def feature_level(self) -> int:
+        return self.applier.cluster.level
+
     def cluster_time_ns(self) -> int:
         """Cluster time as this leader stamps it now, nanoseconds since the Unix epoch."""
         return self.cluster_time.now_ns()

@@ -3,7 +3,9 @@
 from typing import NamedTuple
 
 from ...outbox.resource import Attempt, AttemptOutcome, AttemptStatus, FinalRejection
+from ...outbox.state.causes import Cause
 from ...outbox.state.follow_up_ids import is_stable_id
+from ...outbox.state.phrases import ID_REUSED, SUPERSEDED
 from ...raft.core.entry import new_tuple
 
 RESULT_BYTES_MAX = 64 * 1024
@@ -76,10 +78,15 @@ def unknown_effect(attempt: Attempt) -> AttemptOutcome:
 
 def replay(attempt: Attempt, known: Known) -> AttemptOutcome:
     if not known.is_of(attempt):
-        return failed(f"OPERATION_ID_REUSED: {attempt.operation_id!r} was applied with another payload, effect or lane")
+        return id_reused(f"{attempt.operation_id!r} was applied with another payload, effect or lane")
     return replayed(known.result)
+
+
+def id_reused(why: str) -> AttemptOutcome:
+    return failed(f"{ID_REUSED}: {why}")._because(Cause.ID_REUSED)
 
 
 def superseded(attempt: Attempt, index: int) -> AttemptOutcome:
     """The outcome of a late attempt whose lane has already applied a later command."""
-    return failed(f"LANE_SUPERSEDED: lane {attempt.lane!r} has moved on to index {index}, past {attempt.index}")
+    why = f"{SUPERSEDED}: lane {attempt.lane!r} has moved on to index {index}, past {attempt.index}"
+    return failed(why)._because(Cause.SUPERSEDED)

@@ -11,7 +11,8 @@ from collections.abc import Mapping
 
 from ...base.values import InvalidValue, encode, parse
 from ...outbox.resource import AttemptOutcome, AttemptStatus
-from ...outbox.state.revival import KEY_REUSED
+from ...outbox.state.causes import Cause
+from ...outbox.state.phrases import KEY_REUSED
 from ..common.http.client import charset_of, retry_after_ns
 from ..common.http.request import Reply
 from ..common.http.secrets import Secrets
@@ -63,8 +64,9 @@ def outcome_of(
     if meaning == "in-progress":
         why = f"in progress with the same key (set conflict if this API means something else): {why}"
     elif 400 <= status < 500:
-        is_reused = tells_of_reused_key(text) or (status == 409 and _DONE_BEFORE.search(text))
-        return failed(f"{KEY_REUSED}: {why}" if is_reused else why, replayed=replayed)
+        if tells_of_reused_key(text) or (status == 409 and _DONE_BEFORE.search(text)):
+            return failed(f"{KEY_REUSED}: {why}", replayed=replayed)._because(Cause.KEY_REUSED)
+        return failed(why, replayed=replayed)
     elif 300 <= status < 400:
         target = secrets.hide(re.sub(r"(?<=//)[^/]*@|[?#].*", "", reply.headers.get("Location", "")))[:200]
         why = f"HTTP {status} redirects to {target or 'no location'}, which is not followed; check url and path"

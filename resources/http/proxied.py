@@ -8,7 +8,8 @@ from ...base.errors import DuplicateGeneration, FenceError, ResourceUnavailable,
 from ...base.token import FencingToken
 from ...base.values import json_or_text
 from ...outbox.resource import OFF, AttemptOutcome, AttemptStatus, Fence, FenceMode, Guarantee, ModeReport
-from ...outbox.state.revival import KEY_REUSED
+from ...outbox.state.causes import Cause
+from ...outbox.state.phrases import KEY_REUSED
 from ..common.errors import unavailable
 from ..common.http.client import HttpClient
 from ..common.http.request import NoAnswer, NotSent, Reply
@@ -130,7 +131,9 @@ class ProxyLink:
             return AttemptOutcome(AttemptStatus.UNKNOWN, b"", why, False, 1_000_000_000)
         if code == "RESOURCE_UNAVAILABLE":
             raise unavailable(self._name, f"its proxy says: {why}")
-        return failed(f"{why} ({KEY_REUSED})" if code == "OPERATION_ID_REUSED" else why)
+        if code == "OPERATION_ID_REUSED":
+            return failed(f"{why} ({KEY_REUSED})")._because(Cause.ID_REUSED, Cause.KEY_REUSED)
+        return failed(why)
 
 
 def _report(fields: Mapping[str, Any]) -> ModeReport:

@@ -19,7 +19,7 @@ from ...outbox.resource import Attempt, AttemptOutcome, AttemptStatus, Fence, Gu
 from ..common.adapter import LocalFenceAdapter
 from ..common.binding import try_each
 from ..common.errors import unavailable
-from ..common.outcomes import doubt, failed, unknown, unknown_effect, waits
+from ..common.outcomes import doubt, failed, id_reused, unknown, unknown_effect, waits
 from ..common.server_url import place_of
 from ..common.templates.template import NotBindable
 from .connection import Connection, Denied, NoAnswer, NotDelivered, Pool, check_size
@@ -198,7 +198,7 @@ class NatsResource(LocalFenceAdapter):
                 return _rejection(ack)
             duplicate = bool(ack.get("duplicate"))
             if duplicate and await self._differs(connection, ack["seq"], attempt):
-                return failed(f"OPERATION_ID_REUSED: message {ack['seq']} has the same id and different content")
+                return id_reused(f"message {ack['seq']} has the same id and different content")
         result = encode({"stream": self._stream, "sequence": ack["seq"]})
         return AttemptOutcome(AttemptStatus.SUCCEEDED, result, "", duplicate)
 

@@ -6,6 +6,7 @@ from typing import Any, NamedTuple
 from ...base.errors import FenceError
 from ...outbox.handlers import Permanent, Retryable
 from ...outbox.resource import AttemptOutcome, Guarantee
+from ...outbox.state.causes import Cause
 from ..common.outcomes import again, failed, unknown, waits
 
 PAUSE_MAX_S = 1e9
@@ -31,6 +32,10 @@ class NotStarted(Exception):
     """The function was not called, because it was too late, no thread could be started, or its type lacks a field."""
 
 
+class LacksField(NotStarted):
+    pass
+
+
 class CallEnd(NamedTuple):
     """A call's encoded result or its exception, with the last phase that it reached."""
 
@@ -45,6 +50,8 @@ def outcome_of(phase: Phase, error: BaseException, guarantee: Guarantee) -> Atte
     The first matching row decides. A transaction can improve on the outcome, because its ledger knows what committed.
     """
     match error, phase:
+        case LacksField(), _:
+            return waits(described(error))._because(Cause.UNKNOWN_FIELD)
         case (NotStarted(), _) | (Interrupted(), Phase.QUEUED) | (_, Phase.OPENING):
             return waits(described(error))
         case Permanent() as refusal, _:

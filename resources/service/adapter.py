@@ -23,22 +23,24 @@ from ...base.shapes import Shape
 from ...base.token import FencingToken
 from ...outbox.capabilities import Binding, Occupied, Success
 from ...outbox.resource import (
-    WORKER_LOST,
     Attempt,
     AttemptOutcome,
     AttemptStatus,
+    CallLost,
     Fence,
     Guarantee,
     QueryStatus,
     StoredFence,
 )
 from ...outbox.sighting import Sighting
+from ...outbox.state.causes import Cause
 from ...outbox.state.codec import OMITTED_RESULT
+from ...outbox.state.phrases import WORKER_LOST
 from ..common.adapter import fence_of
 from ..common.errors import OtherServer, as_outage, other_server, unavailable
 from ..common.handlers import CLAIM_TIMEOUT_S, TIMEOUT_NS, HandlerAdapter
 from ..common.http.client import HttpClient, uses_tls
-from ..common.http.request import NoAnswer, NotSent
+from ..common.http.request import NoAnswer, NotSent, TimedOut
 from ..common.http.secrets import origin
 from ..common.ledger.query import Lookup
 from ..common.ledger.records import check_fence, stale_leader
@@ -358,12 +360,12 @@ class ServiceResource(HandlerAdapter):
         except NotSent as error:
             raise self._unreachable(error) from error
         except NoAnswer as error:
-            why = f"{WORKER_LOST}: {error}"
             if whole:
                 # The dispatcher retries the commands of a batch that raised alone. So one that kills its worker cannot
                 # use up the attempts of the others.
-                raise unavailable(self.name, why, _CHECK_SERVICE, Outcome.UNKNOWN) from error
-            return [unknown(why)] * len(commands)
+                why = f"resource {self.name!r}: {WORKER_LOST}: {error}"
+                raise CallLost(why, _cause_of(error), _CHECK_SERVICE) from error
+            return [_lost(error)] * len(commands)
         if refused := [each for each in reply.outcomes if each.cause == protocol.OTHER_SERVER]:
             unconfirmed = [each for each in refused if each.outcome == "unknown"]
             # The ledger recognises a repeat, so an unknown outcome may speak for the other commands too.
@@ -402,7 +404,7 @@ class ServiceResource(HandlerAdapter):
         except NotSent as error:
             raise self._unreachable(error) from error
         except NoAnswer as error:
-            return unknown(f"{WORKER_LOST}: {error}")
+            return _lost(error)
         if reply.cause == protocol.OTHER_SERVER:
             raise _other_server(reply)
         return self._outcome(reply, command)
@@ -417,13 +419,14 @@ class ServiceResource(HandlerAdapter):
         status = protocol.STATUSES.get(verdict.outcome, AttemptStatus.UNKNOWN)
         if status is AttemptStatus.SUCCEEDED:
             return (replayed if verdict.replayed else succeeded)(self._result(verdict, command.operation_id))
+        causes = [cause] if (cause := protocol.CAUSES.get((verdict.outcome, verdict.cause))) else []
         if status is AttemptStatus.FAILED:
-            return failed(_reason(verdict), final=verdict.final)
+            return failed(_reason(verdict), final=verdict.final)._because(*causes)
         if verdict.outcome == "missing":
             self.missing_effects |= {command.effect}
             verdict.error = f"the service has no effect {command.effect!r} yet; the command waits for a deploy"
         pause_ns = int(verdict.after_s * 1e9) if status is AttemptStatus.RETRY else 0
-        return AttemptOutcome(status, b"", _reason(verdict), False, pause_ns)
+        return AttemptOutcome(status, b"", _reason(verdict), False, pause_ns)._because(*causes)
 
     async def _call_query(self, token: FencingToken, holder: str, attempt: Attempt) -> Lookup:
         try:
@@ -536,10 +539,19 @@ def _reply_to(call_id: str, status: int, body: bytes) -> Reply:
         reply = _REPLIES.decode(body)
     except (ValueError, msgspec.DecodeError, RecursionError) as error:
         detail = f" ({error})" if call_id.encode() in body else ""
-        raise NoAnswer(f"HTTP {status} with a body that is not a worker's reply{detail}") from None
+        kind = TimedOut if status == 504 else NoAnswer
+        raise kind(f"HTTP {status} with a body that is not a worker's reply{detail}") from None
     if reply.call != call_id:
         raise NoAnswer(f"HTTP {status} with a reply to another call")
     return reply
+
+
+def _cause_of(error: NoAnswer) -> Cause:
+    return Cause.WORKER_SLOW if isinstance(error, TimedOut) else Cause.WORKER_LOST
+
+
+def _lost(error: NoAnswer) -> AttemptOutcome:
+    return unknown(f"{WORKER_LOST}: {error}")._because(_cause_of(error))
 
 
 def _rejection(verdict: Verdict, token: FencingToken) -> FenceError:

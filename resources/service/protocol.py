@@ -20,6 +20,7 @@ from ...base.token import FencingToken
 from ...outbox.capabilities import Success
 from ...outbox.resource import Attempt, AttemptStatus, AttemptWithMetadata, Guarantee, QueryStatus, Reuse
 from ...outbox.sighting import Sighting
+from ...outbox.state.causes import Cause
 
 CALL_HEADER = "Fencepost-Call"
 SIGNATURE_HEADER = "Fencepost-Signature"
@@ -54,6 +55,12 @@ REJECTIONS: dict[str, type[FenceError]] = {
 }
 
 OTHER_SERVER, OCCUPIED = "other_server", "occupied"
+CAUSES = {
+    ("failed", "id_reused"): Cause.ID_REUSED,
+    ("failed", "superseded"): Cause.SUPERSEDED,
+    ("not_attempted", "unknown_field"): Cause.UNKNOWN_FIELD,
+}
+"""What an outcome of ``execute`` and its ``cause`` tell the leader about the command."""
 
 Action = Literal[
     "describe", "claim", "execute", "execute_batch", "query", "fence", "forget", "release", "rule_out", "look_up"
@@ -231,7 +238,7 @@ class Verdict(Struct, kw_only=True, omit_defaults=True):
     fence_token: Token | None = None
     """With ``stale_leader``: the higher token that the target has accepted, if the worker knows it."""
     cause: str = ""
-    """Why a ledger was not used: :data:`OTHER_SERVER` or :data:`OCCUPIED`."""
+    """One of :data:`CAUSES`, or why a ledger was not used: :data:`OTHER_SERVER` or :data:`OCCUPIED`."""
 
 
 class Reply(Verdict, kw_only=True, omit_defaults=True):

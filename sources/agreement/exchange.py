@@ -144,7 +144,8 @@ class Exchange:
 
     def receipts(self, table: Table) -> Callable[[int, float], bytes]:
         """A function that makes the receipt for the id and the time of a row that was read since the last stamp."""
-        return receipt_encoder(table_number(table.stamp.history or self._name), self._serial)
+        self.endings.tables.add(number := table_number(table.stamp.history or self._name))
+        return receipt_encoder(number, self._serial)
 
     async def offer(self, table: Table, rows: Sequence[Row], undeleted: Iterable[int]) -> bool:
         """Note in the table which rows are about to be submitted, so that a restore knows that they may have run.
@@ -257,6 +258,7 @@ class Exchange:
 
     def _plan(self, source: SourceState) -> None:
         self._keeps = source.can_keep and bool(self.keep_ns)
+        self.endings.tables |= {table_number(self._name), table_number(source.stamp.history or self._name)}
         self.endings.begin(keeps=(keeps_endings := self._keeps and source.can_keep_endings))
         parts = self.keep_ns, self._records.machine, self._now_ns, self._node_loop
         self._pruner = KeptPruner(*parts, self.endings.ending_of if keeps_endings else None) if self._keeps else None

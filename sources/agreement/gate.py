@@ -2,15 +2,14 @@
 
 from collections.abc import Awaitable, Callable, Collection
 
-from ...base.errors import OperationIdReused
 from ...base.holds import began_with_hold
 from ...base.token import FencingToken
 from ...base.units import SECOND
 from ...outbox.dispatch.sources import SourceGate
 from ...outbox.resource import Fence, Resource
+from ...outbox.row_errors import RowError
 from ...outbox.state.codec import TIME_NS_MAX, Outcome
 from ...outbox.state.follow_ups import awaited_ending
-from ...outbox.state.loss_table import EFFECT_LOST
 from ...outbox.state.record import CommandRecord
 from ...outbox.status import Cause
 from ..renamed_follow_ups import Predecessors, held_for_copy, may_be_renamed
@@ -117,8 +116,8 @@ class AgreementGate(SourceGate):
             return None
         if (refused := refusal(log := self._records.state(committed=True), KnownRowRead(source, command))) is None:
             return None
-        code = EFFECT_LOST if refused.why is Why.EFFECT_LOST else OperationIdReused.code
-        return code, "; ".join(self._records.messages(log).refusal(refused))
+        kinds = {Why.EFFECT_LOST: RowError.EFFECT_LOST, Why.ID_OF_LOST_ROW: RowError.LOST_ID}
+        return kinds.get(refused.why, RowError.TAKEN_ID), "; ".join(self._records.messages(log).refusal(refused))
 
     # -- SourceGate -------------------------------------------------------------------------------
 

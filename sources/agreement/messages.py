@@ -10,8 +10,9 @@ from ...api.losses import DisagreementStatus
 from ...base.holds import RELEASE, release_without
 from ...base.values import suggested
 from ...outbox.dispatch.sources import MOMENTARY
+from ...outbox.row_errors import ROW_WAS_LOST
 from ...outbox.state.delivery_ids import delivered
-from ...outbox.state.loss_table import ROW_WAS_LOST, LossStatus, Lost
+from ...outbox.state.loss_table import LossStatus, Lost
 from ...outbox.state.related_ids import successor_of
 from ...outbox.status import Cause
 from ...raft.node.apply.counterparts import Disagreement, Loss, Other

@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from itertools import islice
 
 from ...outbox.dispatch.sources import Leadership
+from ...outbox.state.causes import Cause
 from ...outbox.state.command_state import CommandState
 from ...outbox.state.listing import Filter, latest_finished, scan
 from ...outbox.state.loss_table import Lost
@@ -16,7 +17,6 @@ from ...outbox.state.on_end import is_follow_up_id
 from ...outbox.state.receipt import Receipt, enqueuing_entry, is_of_row
 from ...outbox.state.record import CommandRecord
 from ...outbox.state.related_ids import original_of
-from ..rows import note_of_source
 from ..table import Table, TableChanged, run_on
 from .events import CheckRows, Event, LossesReviewed, RowsChecked
 from .store import CounterpartStore
@@ -97,12 +97,12 @@ class RowCheck:
         A client's command can be cancelled on arrival, just as the cancellation is deleted with that stamp. So such
         commands count only if the source is known to have gone back.
         """
-        note, serial = note_of_source(self._name), self._check.serial
+        cause, serial = (Cause.BY_SOURCE, self._name), self._check.serial
         for page in latest_finished(self._machine, CommandState.CANCELLED, since_ns=serial):
             recent = (
                 each for each in page if each.cancel_ns > serial and (self._check.went_back or self._is_own(each))
             )
-            yield [each.operation_id for each in recent if any(row.note.endswith(note) for row in each.rows)]
+            yield [each.operation_id for each in recent if any(cause in row.causes for row in each.rows)]
 
     def _is_own(self, command: CommandRecord) -> bool:
         return is_of_row(command.receipt) and Receipt.decode(command.receipt).table in self._check.tables

@@ -12,7 +12,7 @@ from fencepost import enqueue, enqueue_cancel
 from fencepost.api.commands import CancelCommand
 from fencepost.base.units import SECOND
 from fencepost.sources.handler_rows import REDONE
-from fencepost.sources.rows import marked
+from fencepost.sources.rows import Reason
 from fencepost.sources.sqlite import SCHEMA
 from fencepost.testing import enqueued
 
@@ -66,7 +66,7 @@ async def test_late_row_fails_the_check_until_the_printed_remedy_runs_it(shop, t
             await emptied(shop)
             with transaction(shop) as connection:
                 subscribe(connection, payload, None)
-        error = f"{REUSED}: operation id 'renew' cannot be used again after its cancellation; {REMEDY}"
+        error = f"{REUSED}: late row: operation id 'renew' cannot be used again after its cancellation; {REMEDY}"
         assert await refuses_one_row(shop) == error
         await reaches(shop, "renew", "cancelled")
         failed = await strict_check(shop)
@@ -267,7 +267,9 @@ def test_operator_cancels_every_waiting_row_of_an_id(sim):
 def test_row_stays_refused_although_it_is_older_than_the_entry_of_an_operators_cancellation(sim):
     sim.kill("n1")
     order(sim)
-    sql(sim, f"UPDATE fencepost_outbox SET error = '{marked('unwanted')}'")  # The leader died just after this step.
+    sql(
+        sim, f"UPDATE fencepost_outbox SET error = '{Reason('unwanted').marked}'"
+    )  # The leader died just after this step.
     order(sim)
     for _ in range(2):
         sim.work()

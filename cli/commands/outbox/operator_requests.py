@@ -21,6 +21,7 @@ from ....base import values
 from ....base.errors import CommandInvalid, OutcomeUnknown, WrongState
 from ....client.api import Client
 from ....client.listing import Listing, Row
+from ....outbox.state.causes import Cause
 from ...app import Session, UsageProblem, confirm, dry_run_option, in_background, subcommand, yes_option
 from ...output import PARTLY_COMMITTED, Renderer
 from .bulk_options import FILE_OPTIONS, file_options, is_given
@@ -255,7 +256,7 @@ async def _all_rows(listing: Listing) -> list[Any]:
 def _has_open_result(command: CommandDetail) -> bool:
     """Whether an operator has entered the command's result, and its follow-up is failing."""
     states = {each.state for each in command.follow_ups if each.ending == "succeeded"}
-    return command.history[-1].note.startswith("resolved as") and bool(states & {"retry-wait", "dead", "failed"})
+    return Cause.RESOLVED_DONE in command.history[-1].causes and bool(states & {"retry-wait", "dead", "failed"})
 
 
 def _describe(rows: Sequence[Row]) -> str:

@@ -11,7 +11,7 @@ from ....base.errors import CommandFailed, FencepostError, OutcomeUnknown
 from ....base.operation_ids import new_operation_id
 from ....base.values import encode, json_or_text, suggested
 from ....client.api import Client
-from ....outbox.requests import ID_KNOWN, Answer, Wait
+from ....outbox.requests import Answer, Wait
 from ....outbox.state.codec import Command, check_command, with_metadata, with_trace
 from ....outbox.state.record import TERMINAL
 from ...app import CLIENT_TIMEOUT_S, PATH, Session, UsageProblem, run_async, subcommand
@@ -193,7 +193,7 @@ async def _until_done_or_scheduled(session: Session, client: Client, command: Co
             f"operation {command.operation_id} was committed at index {committed.index}; {why}",
             tried=error.tried, next_step=suggested("command show", command.operation_id),
         ) from error  # fmt: skip
-    return done._replace(replayed=committed.replayed or done.detail == ID_KNOWN), 0
+    return done._replace(replayed=committed.replayed or done._was_known_to_resource), 0
 
 
 async def _with_state(client: Client, command: Command, error: OutcomeUnknown) -> OutcomeUnknown:

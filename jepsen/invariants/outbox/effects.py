@@ -5,10 +5,12 @@ from operator import attrgetter
 
 from ....outbox.dispatch.policy import OnDead
 from ....outbox.resource import AttemptStatus, Guarantee
+from ....outbox.state.causes import Cause
 from ....outbox.state.codec import PLACE, Redo, Redrive, decode, digest
 from ....outbox.state.command_state import CommandState
 from ....outbox.state.on_end import is_follow_up_id
 from ....outbox.state.record import TERMINAL, CommandRecord
+from ....outbox.state.runs import has_expired
 from ....raft.core.entry import EntryKind
 from ...sim.resource import AttemptRecord, OutsideResource, ResourceCall, payload_digest
 from ..ledger import Ledger, is_outbox
@@ -171,7 +173,7 @@ class OutcomeRecorded(Property):
             if resource is None or operation.effect not in resource.inner.effects:
                 continue  # No node can execute this command. The cluster reports that in its ``waiting_reason``.
             blocks = resource.spec.dispatch.on_dead is OnDead.BLOCK and operation.state is CommandState.DEAD
-            if operation.lane and (operation.state is CommandState.IN_DOUBT or blocks):
+            if operation.lane and (operation.state is CommandState.IN_DOUBT or (blocks and not has_expired(operation))):
                 blocked_lanes[lane] = None
             if operation.state in _ENDED or lane not in blocked_lanes:
                 self._check(operation, resource)
@@ -198,9 +200,7 @@ class OutcomeRecorded(Property):
             raise self.broken(f"{what}, and no reason is on record")
         elif state is CommandState.IN_DOUBT and guarantee is Guarantee.FENCED and not stopped:
             raise self.broken(f"{what}: a fenced resource leaves only expired or cancelled commands in doubt")
-        elif operation.error.startswith("LANE_SUPERSEDED") and (
-            not restored or operation.operation_id in self.ledger.redone
-        ):
+        elif Cause.SUPERSEDED in operation.causes and (not restored or operation.operation_id in self.ledger.redone):
             raise self.broken(f"{what}: its lane has passed it ({operation.error})")
         elif operation.operation_id in self.ledger.unknowable:
             return

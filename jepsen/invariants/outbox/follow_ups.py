@@ -8,10 +8,10 @@ import json
 from collections.abc import Sequence
 
 from ....outbox.state.bookkeeping import HISTORY_ROWS_MAX
+from ....outbox.state.causes import Cause
 from ....outbox.state.codec import ABANDON, ENQUEUE, PLACE, Abandon, decode
 from ....outbox.state.command_state import CommandState
 from ....outbox.state.follow_up_ids import is_stable_id
-from ....outbox.state.follow_ups import DROPPED
 from ....outbox.state.loss_table import LossStatus, Lost
 from ....outbox.state.on_end import MACHINE, OnEndInLane, is_follow_up_id
 from ....outbox.state.record import CommandRecord
@@ -98,7 +98,7 @@ class OneFollowUp(Property):
             on_end = self.ledger.world.on_end.get((operation.resource, operation.effect))
             if on_end is None or operation.state is state or operation.state not in on_end.states:
                 continue
-            if DROPPED in operation.error:
+            if Cause.DROPPED in operation.causes:
                 continue
             if operation.cancel_ns and machine.losses.status(Lost.ROW, operation.operation_id) is LossStatus.ABANDONED:
                 continue

@@ -23,6 +23,7 @@ from ....outbox.state.codec import Command
 from ....outbox.state.command_state import CommandState
 from ....outbox.state.loss_table import LossStatus, Lost
 from ....outbox.state.record import AT_REST, CommandRecord
+from ....outbox.state.runs import has_expired
 from ....outbox.status import HealthState
 from ...sim.resource import OutsideResource, ResourceCall, ResourceSpec
 from ..ledger import Ledger
@@ -231,7 +232,7 @@ class HonestHealth(Property):
         """
         client, now_ns = cast("ResourceClient", leader.effects.resources[name]), leader.loop.cluster_time_ns()
         spec, lanes = client.spec, dict[str | int, list[CommandRecord]]()
-        dead = leader.machine.dead.get(name, {}).values() if spec.dispatch.on_dead is OnDead.BLOCK else ()
+        dead = _blocking(leader, spec)
         for each in sorted((*dead, *leader.machine.pending.get(name, {}).values()), key=attrgetter("lane_position")):
             if each.state is not CommandState.DEAD or each.lane not in lanes:
                 lanes.setdefault(each.lane or each.index, []).append(each)
@@ -312,11 +313,16 @@ def _could_call(leader: SimNode, spec: ResourceSpec) -> bool:
     )
 
 
+def _blocking(leader: SimNode, spec: ResourceSpec) -> list[CommandRecord]:
+    """The dead letters for which their lanes may wait."""
+    dead = leader.machine.dead.get(spec.name, {}).values() if spec.dispatch.on_dead is OnDead.BLOCK else ()
+    return [each for each in dead if not has_expired(each)]
+
+
 def _startable(leader: SimNode, spec: ResourceSpec) -> Iterator[CommandRecord]:
     """The commands that are due, and first in their lanes."""
     now_ns, machine = leader.loop.cluster_time_ns(), leader.machine
-    dead = machine.dead.get(spec.name, {}).values() if spec.dispatch.on_dead is OnDead.BLOCK else ()
-    lanes = set()
+    dead, lanes = _blocking(leader, spec), set()
     for command in sorted((*dead, *machine.pending[spec.name].values()), key=attrgetter("lane_position")):
         first = not command.lane or command.lane not in lanes
         lanes.add(command.lane)

@@ -6,10 +6,11 @@ from typing import Any
 from ....base.errors import OperationIdReused
 from ....base.units import MILLISECOND, SECOND
 from ....outbox.resource import Guarantee
+from ....outbox.row_errors import RowError
+from ....outbox.state.causes import Cause
 from ....outbox.state.command_state import CommandState
-from ....outbox.state.loss_table import EFFECT_LOST, LossStatus, Lost
+from ....outbox.state.loss_table import LossStatus, Lost
 from ....outbox.state.record import TERMINAL, CommandRecord
-from ....sources.rows import note_of_source
 from ...invariants.outbox.losses import missing_effects, row_of
 from ...invariants.outbox.rows import reports_disagreement
 from ...sim.table import SOURCE, Database
@@ -55,7 +56,7 @@ def restore_source(stage: Stage, to: str, effects: int, nodes: str, cancel: int,
 
 
 def _is_cancelled_by_source(command: CommandRecord) -> bool:
-    asked = any(each.note.endswith(note_of_source(SOURCE)) for each in command.history)
+    asked = any((Cause.BY_SOURCE, SOURCE) in each.causes for each in command.history)
     return asked and command.state is CommandState.CANCELLED
 
 
@@ -196,7 +197,7 @@ class OlderDatabase:
         lost, deleted = self._lost(), self._staying - self._database.commands()
         require(not deleted, f"these rows were deleted as repeats although their effects are lost: {sorted(deleted)}")
         for name, code in self._database.refused().items() if self._is_named else ():
-            cause = (Lost.EFFECT if code == EFFECT_LOST else Lost.ROW, name)
+            cause = (Lost.EFFECT if code == RowError.EFFECT_LOST else Lost.ROW, name)
             require(cause in lost, f"the row of {name!r} has merely come back, and is refused with {code}")
         self._require_refusal()
 

@@ -44,7 +44,7 @@ MUTANTS = (
     _mutant(
         "a restored keyed command is sent past its horizon",
         policy.began_ns,
-        "row.note == UNRECORDED",
+        "command.has_had(Cause.UNRECORDED, after=start)",
         "False",
     ),
     _mutant(

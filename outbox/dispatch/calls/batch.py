@@ -114,11 +114,11 @@ def attempt_of(
 def in_parts(rows: list[OutcomeRow]) -> Iterator[list[OutcomeRow]]:
     """Split rows into groups of bounded size. Always yields at least one group."""
     start = size = 0
-    for position, (_, _, _, result, error, _) in enumerate(rows):
-        size += len(result) + len(error)
+    for position, row in enumerate(rows):
+        size += (added := len(row[3]) + len(row[4]))  # The row of a success is a plain tuple.
         if size > OUTCOME_BYTES_MAX and position > start:
             yield rows[start:position]
-            start, size = position, len(result) + len(error)
+            start, size = position, added
     yield rows[start:]
 
 

@@ -11,8 +11,7 @@ A command that goes on being interrupted is given up. Only its history is search
 attempts. So the failovers and restarts of a whole day do not add up against a command that fails for other reasons.
 """
 
-from ...resource import WORKER_LOST, WORKER_SLOW
-from ...state.lifecycle import TOOK_OVER
+from ...state.causes import Cause
 from ...state.record import CommandRecord
 from ...state.runs import run_index
 
@@ -25,22 +24,18 @@ def runs_apart(command: CommandRecord) -> bool:
     """Whether the command has lost its leader or its worker too often since its submission or its last redrive."""
     if command.attempt < APART_FROM:
         return False
-    return command.lost_attempts + sum(WORKER_LOST in note for note in _notes(command)) >= APART_FROM
+    return command.lost_attempts + _count(command, Cause.WORKER_LOST, Cause.WORKER_SLOW) >= APART_FROM
 
 
 def leaders_lost(command: CommandRecord) -> int:
-    return sum(TOOK_OVER in note for note in _notes(command))
+    return _count(command, Cause.LEADER_LOST)
 
 
-def workers_lost(command: CommandRecord, error: str = "") -> int:
-    """How many calls have broken off, including one that has just ended in ``error``.
-
-    A call that has only timed out does not count, because a slow target causes that too.
-    """
-    lost = (note for note in (*_notes(command), error) if WORKER_LOST in note)
-    return sum(not any(words in note for words in WORKER_SLOW) for note in lost)
+def workers_lost(command: CommandRecord) -> int:
+    """How many calls have broken off. One that has only timed out does not count, since a slow target causes that."""
+    return _count(command, Cause.WORKER_LOST)
 
 
-def _notes(command: CommandRecord) -> list[str]:
+def _count(command: CommandRecord, *causes: Cause) -> int:
     start = run_index(command)
-    return [row.note for row in command.rows if row.index > start]
+    return sum(each in causes for row in command.rows if row.index > start for each in row.causes)

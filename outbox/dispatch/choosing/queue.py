@@ -27,7 +27,7 @@ from ...state.codec import TIME_NS_MAX, Command
 from ...state.command_state import CommandState
 from ...state.receipt import was_invalid
 from ...state.record import AT_REST, TERMINAL, CommandRecord
-from ...state.runs import has_kept_its_place
+from ...state.runs import has_expired, has_kept_its_place
 from ...status import BlockedLane, BlockedLanes
 from ..scans import drop_outdated
 from .held import HeldCommands
@@ -254,8 +254,8 @@ class DispatchQueue:
             self._enter_lane(name)
 
     def died(self, command: CommandRecord) -> None:
-        """Register a dead letter."""
-        if self.dead_blocks and command.lane:
+        """Register a dead letter. One that has expired without being applied frees its lane."""
+        if self.dead_blocks and command.lane and not has_expired(command):
             self._dead.setdefault(command.lane, {})[command.index] = command
 
     def redriven(self, command: CommandRecord, *, offer: bool = True) -> None:

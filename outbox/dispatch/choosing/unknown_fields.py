@@ -8,8 +8,8 @@ command for each effect and field, the *scout*, is retried as usual. Each comman
 from collections import OrderedDict
 from collections.abc import Sequence
 
-from ....base.shapes import LACKS_FIELD
-from ...resource import AttemptOutcome, AttemptStatus
+from ...resource import AttemptOutcome
+from ...state.causes import Cause
 from ...state.command_state import CommandState
 from ...state.record import CommandRecord
 
@@ -18,7 +18,7 @@ _WAITING = (CommandState.COMMITTED, CommandState.RETRY_WAIT)
 
 
 def lacks_field(outcome: AttemptOutcome) -> bool:
-    return outcome.status == AttemptStatus.NOT_ATTEMPTED and outcome.error.startswith(LACKS_FIELD)
+    return Cause.UNKNOWN_FIELD in outcome._causes
 
 
 class _Group:

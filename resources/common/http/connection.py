@@ -17,7 +17,7 @@ from typing import cast
 
 import httptools
 
-from .request import NoAnswer, NotSent, Reply, ReplyHeaders
+from .request import NoAnswer, NotSent, Reply, ReplyHeaders, TimedOut
 
 HEAD_BYTES_MAX = 100 << 10
 """The limit for a response's headers, and for any other run of bytes that are not part of the body."""
@@ -57,7 +57,7 @@ class Connection(asyncio.Protocol):
             raise NotSent("the server closed the connection before the request was sent")
         loop = asyncio.get_running_loop()
         response = self._response = _Response(loop.create_future(), method, body_bytes_max)
-        timer = loop.call_later(timeout_s, response.fail, f"timed out after {timeout_s:g}s")
+        timer = loop.call_later(timeout_s, response.fail, f"timed out after {timeout_s:g}s", TimedOut)
         try:
             self.transport.write(data)
             return await response.reply
@@ -166,9 +166,9 @@ class _Response:
         else:
             self.fail(f"the connection was lost: {error}" if error else "the connection was closed")
 
-    def fail(self, why: str) -> None:
+    def fail(self, why: str, kind: type[NoAnswer] = NoAnswer) -> None:
         if not self.reply.done():
-            self.reply.set_exception(NoAnswer(why))
+            self.reply.set_exception(kind(why))
 
     def _finish(self) -> None:
         if not self.reply.done():

@@ -37,6 +37,10 @@ class NoAnswer(Exception):
     """The request was at least partly sent, and no complete response arrived."""
 
 
+class TimedOut(NoAnswer):
+    """The client, or a gateway on the way, has stopped waiting."""
+
+
 class Server(NamedTuple):
     tls: bool
     host: str

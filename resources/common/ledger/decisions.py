@@ -5,6 +5,8 @@ from itertools import groupby
 from operator import attrgetter
 
 from ....outbox.resource import Attempt, AttemptOutcome, AttemptStatus
+from ....outbox.state.causes import Cause
+from ....outbox.state.phrases import LANE_FORGOTTEN
 from ....raft.core.entry import new_tuple
 from ..outcomes import BEHIND, Known, doubt, replay, succeeded, superseded
 
@@ -81,7 +83,8 @@ class Decisions:
         elif lane not in self.reached or place > self.reached[lane]:
             return lane not in self.blocked
         elif lane in self.forgotten and place <= self.forgotten[lane]:
-            outcome = _forgotten(f"LANE_FORGOTTEN: lane {lane!r}", attempt, self.forgotten[lane])
+            outcome = _forgotten(f"{LANE_FORGOTTEN}: lane {lane!r}", attempt, self.forgotten[lane])
+            outcome = outcome._because(Cause.LANE_MOVED)
         else:
             outcome = superseded(attempt, self.reached[lane][1])
         self.decide(position, outcome)

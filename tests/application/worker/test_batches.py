@@ -13,6 +13,7 @@ from starlette.responses import JSONResponse, Response
 from fencepost import Permanent, ResourceUnavailable, Retryable, StaleLeader, Worker, WrongCluster
 from fencepost.base.errors import Outcome
 from fencepost.outbox.resource import AttemptStatus, AttemptWithMetadata
+from fencepost.outbox.state.causes import Cause
 from fencepost.resources.common.outcomes import BEHIND
 from fencepost.resources.service import adapter
 from fencepost.resources.service.adapter import ServiceEffect
@@ -213,6 +214,41 @@ async def test_lost_answer_leaves_every_command_of_its_call_unknown(body):
         await resource.claim(token(1), "n1")
         assert await statuses(resource, batch(1, 2, 3)) == "UNKNOWN UNKNOWN SUCCEEDED"
     assert raised.value.outcome is Outcome.UNKNOWN
+
+
+@pytest.mark.parametrize(("status", "cause"), [(502, Cause.WORKER_LOST), (504, Cause.WORKER_SLOW)])
+async def test_only_a_call_that_broke_off_counts_as_a_lost_worker(status, cause):
+    def lose(call, request):
+        return Response("timed out after 1s", status) if call["action"].startswith("execute") else None
+
+    async with balanced(outbox_of(obey), lose, batch_limit=2) as (resource, _):
+        with pytest.raises(ResourceUnavailable) as raised:
+            await resource.execute(token(1), "n1", batch(1, 2))
+        await resource.claim(token(1), "n1")
+        [alone] = await resource.execute(token(1), "n1", batch(1))
+    assert (raised.value.cause, alone._causes) == (cause, (cause,))
+
+
+@pytest.mark.parametrize(
+    ("outcome", "named", "causes"),
+    [
+        ("failed", "id_reused", (Cause.ID_REUSED,)),
+        ("failed", "superseded", (Cause.SUPERSEDED,)),
+        ("not_attempted", "unknown_field", (Cause.UNKNOWN_FIELD,)),
+        ("failed", "", ()),
+        ("failed", "dropped", ()),
+        ("retry", "id_reused", ()),
+    ],
+)
+async def test_worker_names_a_cause_in_its_own_field_and_never_by_its_error(outcome, named, causes):
+    def refuse(call, request):
+        if call["action"] == "execute":
+            reply = {"outcome": outcome, "cause": named, "error": "OPERATION_ID_REUSED: no answer from a worker"}
+            return Response(json.dumps({"call": request.headers["fencepost-call"], **reply}))
+
+    async with balanced(outbox_of(obey), refuse) as (resource, _):
+        [refused] = await resource.execute(token(1), "n1", batch(1))
+    assert refused._causes == causes
 
 
 async def test_deposed_leader_sends_no_batch():

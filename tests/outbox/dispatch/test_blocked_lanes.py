@@ -6,10 +6,12 @@ import pytest
 
 from fencepost.base.units import SECOND
 from fencepost.outbox.dispatch.policy import DispatchPolicy, OnDead, RetryPolicy
+from fencepost.outbox.dispatch.proposing import propose
 from fencepost.outbox.requests import SubmitRequest, Wait
 from fencepost.outbox.resource import Guarantee
-from fencepost.outbox.state.codec import Command, encode
+from fencepost.outbox.state.codec import Command, Uncertain, encode
 from fencepost.outbox.state.invariants import violations
+from fencepost.raft.core.level import FLOOR_LEVEL, SUPPORTED_LEVEL
 
 from ...world import ONE, ResourceSpec, World
 from .operator_requests_helpers import executed, failing
@@ -57,9 +59,12 @@ def test_command_that_keeps_failing_is_reported_long_before_it_is_given_up():
         assert findings(leader)["stalled"].command == "a"
 
 
+@pytest.mark.parametrize("level", [FLOOR_LEVEL, SUPPORTED_LEVEL])
 @pytest.mark.parametrize("failover", [False, True])
-def test_expired_command_blocks_only_the_commands_behind_it(failover):
-    with World() as world:
+def test_expired_command_frees_its_lane_and_is_redriven_to_its_end(failover, level):
+    world = World()
+    world.level = level
+    with world:
         leader = world.active_leader()
         submit(world, leader, "first", due_in_s=5)
         submit(world, leader, "expires", ends_in_s=0.5)
@@ -70,10 +75,42 @@ def test_expired_command_blocks_only_the_commands_behind_it(failover):
             world.crash(leader.name)
             leader = world.active_leader(other_than=leader.name)
         world.advance(6)
-        assert executed(world) == ["first"]
+        assert (executed(world), "blocked-lane" in findings(leader)) == (["first", "last"], False)
         world.reply(leader, "command.redrive", id="expires")
         world.advance(1)
-        assert executed(world) == ["first", "expires", "last"]
+        assert executed(world) == ["first", "last", "expires"]
+
+
+def test_command_that_expires_in_doubt_holds_its_lane_until_it_is_known_not_to_have_been_applied():
+    def credit(attempt):
+        if attempt.operation_id == "expires":
+            raise ConnectionError("no answer")
+        return b"1"
+
+    spec = ResourceSpec(effects={"credit": credit}, guarantee=Guarantee.KEYED, policy=RetryPolicy())
+    with World(spec, voters=ONE) as world:
+        leader = world.active_leader()
+        submit(world, leader, "expires", ends_in_s=0.5)
+        submit(world, leader, "last", due_in_s=1)
+        world.advance(5)
+        assert (leader.record("expires").state, executed(world)) == ("in-doubt", [])
+        world.reply(leader, "command.resolve", id="expires", note="checked", **{"as": "failed"})
+        world.advance(5)
+        assert (leader.record("expires").state, executed(world)) == ("dead", ["last"])
+
+
+def test_redriven_command_that_had_expired_blocks_its_lane_if_it_then_dies():
+    with World(ResourceSpec(effects=failing({"old": 1}), policy=ONCE), voters=ONE) as world:
+        leader = world.active_leader()
+        submit(world, leader, "old", due_in_s=0.2, ends_in_s=0.3)
+        world.reply(leader, "resource.pause", name="ledger")
+        world.advance(1)
+        assert leader.record("old").state == "dead"
+        world.reply(leader, "command.redrive", id="old")
+        submit(world, leader, "new")
+        world.reply(leader, "resource.resume", name="ledger")
+        world.advance(1)
+        assert (leader.record("old").attempt, executed(world)) == (1, [])
 
 
 @pytest.mark.parametrize("together", [False, True])
@@ -83,8 +120,13 @@ def test_dead_letters_keep_the_order_of_their_lane_in_whatever_order_they_are_re
         leader = world.active_leader()
         world.reply(leader, "resource.pause", name="ledger")
         for name in "aXbYcZ":
-            submit(world, leader, name, due_in_s=0.2 * (name in "bY"), ends_in_s=0.5 * (name in names))
-        world.until(lambda: len(leader.machine.dead["ledger"]) == 3)
+            submit(world, leader, name, due_in_s=0.2 * (name in "bY"))
+        doubt = Uncertain("ledger", leader.effects.acting.token, [leader.record(name).index for name in names], True)
+        leader.process.loop.call_soon(propose, leader.loop, doubt)
+        world.advance(0.5)
+        for name in names:
+            world.reply(leader, "command.resolve", id=name, note="checked", **{"as": "failed"})
+        assert len(leader.machine.dead["ledger"]) == 3
         world.reply(leader, "resource.resume", name="ledger")
         for ids in [[*names]] if together else [[name] for name in names]:
             world.reply(leader, "command.redrive_many", ids=ids)

@@ -4,8 +4,11 @@ import pytest
 
 from fencepost.outbox.dispatch.policy import RetryPolicy
 from fencepost.outbox.handlers import Retryable
-from fencepost.outbox.resource import WORKER_LOST, Guarantee
+from fencepost.outbox.resource import Guarantee
 from fencepost.outbox.state.bookkeeping import HISTORY_ROWS_MAX
+from fencepost.outbox.state.causes import Cause
+from fencepost.outbox.state.phrases import WORKER_LOST
+from fencepost.resources.common.outcomes import again
 
 from ...world import ONE, ResourceSpec, World
 
@@ -66,16 +69,15 @@ def failing_with(error, guarantee=Guarantee.KEYED, **policy):
 
 
 @pytest.mark.parametrize("limit", [None, 2000])
-@pytest.mark.parametrize(
-    ("why", "stops"),
-    [("the connection was closed", True), ("HTTP 502", True), ("timed out after 35s", False), ("HTTP 504", False)],
-)
-def test_command_that_loses_its_worker_ten_times_stops_unless_it_was_only_slow(why, stops, limit):
-    with failing_with(f"{WORKER_LOST}: {why}", max_attempts=limit) as world:
+@pytest.mark.parametrize(("causes", "attempts"), [([Cause.WORKER_LOST], 10), ([Cause.WORKER_SLOW], 13), ([], 13)])
+def test_command_that_loses_its_worker_ten_times_stops_unless_it_was_only_slow(causes, attempts, limit):
+    with failing_with("", max_attempts=limit) as world:
+        outcome = again(f"{WORKER_LOST}: the connection was closed")._because(*causes)
         node = world.active_leader()
+        node.resource.inner._apply = lambda *_: outcome
         world.submit(node, "huge")
         world.until(lambda: node.record("huge").state == "dead" or node.record("huge").attempt > 12)
-        assert node.record("huge").attempt == (10 if stops else 13)
+        assert node.record("huge").attempt == attempts
 
 
 def test_failovers_during_a_long_outage_do_not_add_up():

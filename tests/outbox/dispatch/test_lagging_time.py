@@ -40,7 +40,7 @@ def test_overdue_command_waits_without_entries_until_it_expires_or_the_clock_is_
         leader.clock.skew_ns = 0 if corrected else HOUR
         world.advance(3 if corrected else 20)
         assert leader.record("a").state == ("succeeded" if corrected else "dead")
-        assert leader.record("behind").state == ("committed" if lane and not corrected else "succeeded")
+        assert leader.record("behind").state == "succeeded"
 
 
 @pytest.mark.parametrize("during_dispatch", [False, True])

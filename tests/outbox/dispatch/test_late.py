@@ -101,7 +101,9 @@ def test_number_of_buffered_late_successes_is_bounded() -> None:
 
 def test_late_successes_are_logged_as_recorded_only_once_they_are() -> None:
     script, sinks = Script(), list[Any]()
-    loop: Any = SimpleNamespace(propose_internal=lambda kind, data, sink, keys: sinks.append(sink))
+    loop: Any = SimpleNamespace(
+        propose_internal=lambda kind, data, sink, keys: sinks.append(sink), feature_level=lambda: 10
+    )
     late = LateSuccesses(script.machine, loop, {})
     late.keep(RESOURCE, script.token, [LateSuccess(attempt_of(script.submit("a"), 1), b"")])
     with capture_logs() as logs:

@@ -37,6 +37,7 @@ def report(script, success):
     """Apply what a leader proposes for the success, and return those entries."""
     entries = []
     loop = SimpleNamespace(propose_internal=lambda kind, data, sink, keys: entries.extend(map(decode, data)))
+    loop.feature_level = lambda: script.machine.level
     late = LateSuccesses(script.machine, loop, {})
     late.keep(RESOURCE, script.token, [success])
     late.propose()

@@ -12,12 +12,13 @@ from fencepost.outbox.state.enqueued import default_id
 from fencepost.outbox.state.forgotten_ids import DAY_NS, could_return
 from fencepost.outbox.state.machine import Expired, OutboxMachine, SubmitResult
 from fencepost.outbox.state.operation_id import FUTURE_NS_MAX
+from fencepost.outbox.state.phrases import UNRECORDED
 from fencepost.outbox.state.record import HistoryRow
 from fencepost.outbox.state.related_ids import derived_id
 from fencepost.outbox.state.retention import is_expired, prunable_below
 from fencepost.outbox.state.reuse import reuse_of
 from fencepost.outbox.state.state import ActivationRecord
-from fencepost.outbox.state.uncertainty import UNRECORDED, IncarnationStart
+from fencepost.outbox.state.uncertainty import IncarnationStart
 
 from .archive_helpers import finish, write
 

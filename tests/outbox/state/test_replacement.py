@@ -23,6 +23,7 @@ from fencepost.outbox.state.codec import (
 )
 from fencepost.outbox.state.loss_table import LossStatus, Lost
 from fencepost.outbox.state.on_end import OnEnd
+from fencepost.outbox.state.phrases import KEY_REUSED, STORED_ANSWER
 from fencepost.outbox.state.receipt import RECEIPT_BYTES
 from fencepost.outbox.state.related_ids import replacement_id
 from fencepost.outbox.state.replacement import (
@@ -32,7 +33,7 @@ from fencepost.outbox.state.replacement import (
     generations_of,
     may_have_been_replaced,
 )
-from fencepost.outbox.state.revival import KEY_REUSED, STORED_ANSWER, replaced_by
+from fencepost.outbox.state.revival import replaced_by
 from fencepost.outbox.state.transitions import AttemptVerdict
 from fencepost.outbox.state.uncertainty import IncarnationStart
 from fencepost.raft.core.entry import Entry, EntryKind

@@ -4,7 +4,7 @@ import pytest
 
 from fencepost.outbox.state.codec import Discard, Redrive, Retention, Tick
 from fencepost.outbox.state.listing import Filter, scan
-from fencepost.outbox.state.revival import STORED_ANSWER
+from fencepost.outbox.state.phrases import STORED_ANSWER
 from fencepost.outbox.state.transitions import AttemptVerdict
 
 from .ended_helpers import archive, at_level, attempt, restored

@@ -1,0 +1,108 @@
+"""A source keeps the results and errors of its own commands only, and no text steers what a restore makes of them."""
+
+import pytest
+
+from fencepost.outbox.requests import Wait
+from fencepost.outbox.state.causes import Cause
+from fencepost.outbox.state.codec import OMITTED_RESULT
+from fencepost.raft.core.level import FLOOR_LEVEL, SUPPORTED_LEVEL
+from fencepost.resources.common.outcomes import failed
+from fencepost.sources.ending_rows import decode
+
+from ..outbox.state.worded_walk import PHRASES
+from .reporting import Shop
+
+pytestmark = pytest.mark.slow
+
+
+def kept(shop):
+    texts = [text for (text,) in shop.database.connection.execute("SELECT endings FROM fencepost_endings")]
+    return {each.id: each for text in texts for plain in (False, True) for each in decode(text, plain=plain)}
+
+
+def submit(shop, name, resource="cards"):
+    shop.operator.submit(name, resource=resource, wait=Wait.COMMITTED)
+    shop.work(1)
+
+
+def test_results_and_errors_of_a_clients_commands_and_their_follow_ups_stay_out_of_the_database():
+    with Shop() as shop:
+        shop.refusing = {"own-refused", "other-refused"}
+        shop.order("own")
+        shop.order("own-paid", "cards")
+        shop.order("own-refused", "cards")
+        shop.work()
+        for name in ("other-paid", "other-refused"):
+            submit(shop, name)
+        endings = kept(shop)
+        assert (endings["own-refused"].error, endings["other-refused"].error[:22]) == (
+            "refused",
+            "its error was not kept",
+        )
+        for name in ("own-paid", "other-paid"):
+            commands = [shop.node("n1").machine.commands[name], *shop.follow_ups(name)]
+            expected = [each.result if name == "own-paid" else OMITTED_RESULT for each in commands]
+            assert ([endings[each.operation_id].result for each in commands], len(commands)) == (expected, 2)
+
+
+@pytest.mark.parametrize("is_reported", [False, True])
+def test_restore_repeats_no_command_of_a_client_and_reports_no_result_that_it_lacks(is_reported):
+    with Shop() as shop:
+        shop.order("first")
+        shop.work()
+        shop.resources["cards"].hang()
+        submit(shop, "paid")
+        saved = shop.save_log()
+        if not is_reported:
+            shop.resources["db"].go_down()
+        shop.resources["cards"].go_on()
+        shop.work()
+        result = int(shop.node("n1").machine.commands["paid"].result)
+        shop.restore(saved)
+        shop.resources["db"].come_up()
+        shop.work(5)
+        reports = [each for each in shop.calls if each[0] == "relay"]
+        assert reports == ([] if is_reported else [("relay", "succeeded", result)])
+        assert (shop.executions()["paid"], shop.states("relay"), shop.findings()) == (1, ["succeeded"], [])
+
+
+@pytest.mark.parametrize("level", [FLOOR_LEVEL, SUPPORTED_LEVEL])
+def test_ending_without_its_error_keeps_its_causes(level):
+    with Shop(level=level) as shop:
+        shop.order("first")
+        shop.work()
+        cards = shop.resources["cards"]
+        cards.inner._apply = lambda *_: failed("private", replayed=True)
+        shop.call("resource.pause", name="cards")
+        submit(shop, "refused")
+        saved = shop.save_log()
+        shop.call("resource.resume", name="cards")
+        shop.work()
+        shop.restore(saved)
+        shop.work(5)
+        command = shop.node("n1").machine.commands["refused"]
+        assert (command.state, command.causes, "private" in command.error) == ("failed", (Cause.STORED_ANSWER,), False)
+
+
+def test_no_error_of_a_follow_up_changes_what_becomes_of_it_before_or_after_a_restore():
+    with Shop() as shop:
+        shop.order("first")
+        shop.work()
+        saved, words = shop.save_log(), iter(PHRASES)
+        apply = shop.resources["db"].inner._apply
+
+        def refuse(*arguments):
+            attempt = next(each for each in arguments if hasattr(each, "payload"))
+            is_refused = attempt.effect == "relay"
+            return failed(next(words).replace("<id>", attempt.operation_id)) if is_refused else apply(*arguments)
+
+        shop.resources["db"].inner._apply = refuse
+        for number in range(len(PHRASES)):
+            shop.order(f"paid-{number}", "cards", lane="")
+        for _ in range(2):
+            shop.work(5)
+            machine = shop.node("n1").machine
+            waiting = [(each.state, each.causes) for each in machine.failed_follow_ups["db"].values()]
+            assert waiting == [("failed", ())] * len(PHRASES)
+            assert shop.states("report") == ["succeeded"] * len(PHRASES)
+            shop.restore(saved)
