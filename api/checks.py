@@ -45,7 +45,7 @@ class Forecasts(QueryReply):
 class CheckCommands(Query[Forecasts]):
     """Say what submitting each of up to 1,000 commands would do, without doing it. The reply may end after 64.
 
-    `replace` lists the kinds of command that may be replaced, which needs feature level 8. A caller that may submit to
+    `replace` lists the kinds of command that may be replaced. A caller that may submit to
     the resource needs no other right.
     """
 

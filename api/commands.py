@@ -150,8 +150,8 @@ class ListCommands(Query[CommandPage], kw_only=True):
     """List commands. `search` matches a substring of the id and `error` a substring of the error, ignoring case.
 
     `since_ns` (inclusive) and `until_ns` (exclusive) limit the time of submission. `scheduled` selects or leaves out
-    the commands that are not due yet. With `brief`, the commands are in the reply's `brief`. Version 0.8 ignores
-    `brief` and `prefix`, which matches the beginning of the id.
+    the commands that are not due yet. With `brief`, the commands are in the reply's `brief`. `prefix` matches
+    the beginning of the id.
     """
 
     state: CommandState | None = None

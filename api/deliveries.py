@@ -1,4 +1,4 @@
-"""What an operator can do with the deliveries of a `Log`. They need feature level 9."""
+"""What an operator can do with the deliveries of a `Log`."""
 
 from typing import Annotated
 

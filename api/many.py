@@ -1,4 +1,4 @@
-"""Admin methods with which an operator acts on many commands in one request. They need feature level 8."""
+"""Admin methods with which an operator acts on many commands in one request."""
 
 from collections.abc import Iterable
 from typing import Annotated, Any

@@ -171,7 +171,7 @@ class MachineVersion(Struct):
     """The versions of an application's state machine: the cluster's, this node's program's, and the newest member's.
 
     While `newest` is above `version`, `held_back_by` names the members that keep it from rising, each with the reason.
-    `needs_cluster_upgrade` says that the feature level is too low for it.
+    `needs_cluster_upgrade` is false: no version depends on a feature level.
     """
 
     version: int

@@ -19,7 +19,6 @@ ARCHIVE_LEVEL = 2
 # -- level 3 ---------------------------------------------------------------------------------------
 
 FOLLOW_UPS_LEVEL = 3
-METADATA_LEVEL = 3
 REVIVAL_LEVEL = 3
 """A failed command can be redriven."""
 PURGE_LEVEL = 3

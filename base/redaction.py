@@ -35,7 +35,7 @@ _CODES = (
         r"(?:UNIQUE|CHECK|NOT NULL|FOREIGN KEY) constraint failed|no such (?:table|column)|database is locked"
         r"|violates (?:unique|check|not-null|foreign key) constraint|deadlock detected|permission denied|does not exist"
         r"|invalid input|the credentials are refused|cannot be reached|no worker answers|no answer|no acknowledgement"
-        r"|timed out|deadline|LANE_SUPERSEDED|fencepost cluster upgrade"
+        r"|timed out|deadline|LANE_SUPERSEDED"
     ),
     re.compile(r"may (?:have been|be partly) applied"),
 )

@@ -165,15 +165,6 @@ def surviving_outbox(path: Path, last_index: int) -> OutboxMachine:
     return machine
 
 
-def embeds_machine(path: Path) -> bool:
-    """Whether the directory has entries or a snapshot of an application's state machine."""
-    disk = RealDisk()
-    _, log, file = _read_directory(disk, path.absolute())
-    if any(each.kind == EntryKind.EMBEDDED and decode_envelope(proposal_in(each.data)) for each in log.entries):
-        return True
-    return file is not None and read_contents(verified(disk, file), file.label.last_index)[1].summary is not None
-
-
 def _read_directory(disk: RealDisk, root: Path) -> tuple[Identity, Recovered, SnapshotFile | None]:
     identity = read_identity(disk, root)
     # Read the log before the snapshot. If a running node compacts its log between the two reads, the newer snapshot

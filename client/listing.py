@@ -35,8 +35,6 @@ class Listing(AsyncIterator[CommandSummary]):
             query.limit = int(min(self._left, LIST_LIMIT_MAX))
             page = await self._client.ask(query, timeout_s=self._timeout_s)
             rows, query.after_index = page.brief or page.commands, page.next_after
-            if query.prefix:  # A leader of version 0.8 ignores the prefix.
-                rows = [row for row in rows if row.id.startswith(query.prefix)]
             self._left = self._left - len(rows) if page.next_after else 0
         return rows
 

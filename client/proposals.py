@@ -66,7 +66,7 @@ class Proposer:
         self._engine = engine
         self._now = asyncio.get_running_loop().time
         self._rules: ProposalRules | None = None
-        """The leader's latest reply. None before the first, and if the leader's release does not know the question."""
+        """The leader's latest reply. None before the first."""
         self._fresh_until = -math.inf
         self._asking: asyncio.Task[FencepostError | None] | None = None
 

@@ -55,7 +55,6 @@ class StatusBoard(LoopObserver):
             snapshot_error=server.snapshots.error,
             machine_version=machine.version,
             version_held_back_by=machine.held_back_by,
-            version_needs_cluster_upgrade=machine.needs_cluster_upgrade,
             stalled=server.staging.stalled_with_error() if server.staging else loop.applier.stalled,
             failure=self._failure(),
             held=server.directory.identity.is_held,

@@ -137,13 +137,6 @@ class Capabilities:
         """
         return Sighting(address=self._address)
 
-    async def _obstacles(self) -> list[tuple[str, str]]:
-        """What in the target would make commands wait, each with its setting or "". For ``node check-config``.
-
-        It needs no ``open`` or ``close``, and writes nothing. Raises if the target cannot be read.
-        """
-        return []
-
     def _mark_as_drill(self) -> None:
         """Keep its later connections from being taken for those of a living cluster."""
 

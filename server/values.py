@@ -97,7 +97,7 @@ class NodeStatus:
     version_held_back_by: Mapping[str, str] = field(default_factory=dict)
     """The members that keep the version below that of the newest program, each with the reason."""
     version_needs_cluster_upgrade: bool = False
-    """Whether the version waits for ``fencepost cluster upgrade``."""
+    """False, since no version waits for ``fencepost cluster upgrade``."""
     stalled: str = ""
     """Why this node applies no entries; empty if it does. A stalled node still votes and forwards proposals."""
     failure: str = ""

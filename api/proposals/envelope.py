@@ -46,7 +46,7 @@ class ProposalRetention(NamedTuple):
     """
 
     ids: int = 100_000
-    """Maximum number of ids that keep their results. Below feature level 9, older ids are forgotten."""
+    """Maximum number of ids that keep their results."""
     result_bytes: int = 64 << 20
     """Maximum total size of the results that are stored with the ids. Beyond it, the oldest ids lose their results."""
     seconds: int = 86_400
@@ -69,7 +69,7 @@ class Envelope(msgspec.Struct, array_like=True, forbid_unknown_fields=True, froz
 
 
 class Resent(Envelope, frozen=True):
-    """A proposal that is sent again, because an earlier try had no answer. It needs ``RESENT_LEVEL``."""
+    """A proposal that is sent again, because an earlier try had no answer."""
 
     after_index: int
     """The log was committed up to here before the first try, so that try can only have a higher index."""
@@ -78,7 +78,7 @@ class Resent(Envelope, frozen=True):
 class Delivery(Envelope, frozen=True):
     """A command that a leader has made of an ending (``endings.py``), under the id of its follow-up.
 
-    Leaders refuse it from a client. It needs ``MACHINES_LEVEL``.
+    Leaders refuse it from a client.
     """
 
     term: int
@@ -165,8 +165,6 @@ _results = msgspec.msgpack.Decoder(ApplyResult)
 
 
 def encode_envelope(envelope: Envelope) -> bytes:
-    if type(envelope) is Delivery and not envelope.origin:  # Release 0.6.0 would ignore an entry with that field.
-        return _HEAD + _encoder.encode(msgspec.structs.astuple(envelope)[:-1])
     return _HEAD + _encoder.encode(envelope)
 
 
@@ -216,7 +214,7 @@ _VERSION_HEAD = encode_envelope(Envelope("machine-version", None, bytes(4)))[:-4
 
 
 def encode_version(version: int) -> bytes:
-    """The entry that raises the version of the application's machine. It needs ``MACHINES_LEVEL``.
+    """The entry that raises the version of the application's machine.
 
     It is an envelope with an id but no retention. Leaders refuse that from a client, also those of earlier releases,
     and nodes and tools without the machine stop at it as at a command.

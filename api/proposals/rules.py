@@ -25,4 +25,4 @@ class ProposalRules(Struct):
 
 @method("machine.proposal_rules", SUBMIT)
 class GetProposalRules(Request[ProposalRules]):
-    """Show what a client must know to encode a proposal as the leader does. This needs no feature level."""
+    """Show what a client must know to encode a proposal as the leader does."""

@@ -7,7 +7,6 @@ from functools import partial
 from typing import Any, cast
 
 from ...base.errors import ConfigurationError, FenceError, FencepostError, Outcome, ResourceUnavailable
-from ...base.logs import get_logger
 from ...base.mailbox import Mailbox
 from ...base.token import FencingToken
 from ...outbox.capabilities import Occupied, Success
@@ -62,8 +61,6 @@ _GRANT = (
 )
 _INSUFFICIENT_PRIVILEGE = "42501"
 _REMEDIES = {_INSUFFICIENT_PRIVILEGE: _GRANT, sequences.BEHIND: sequences.BEHIND_STEP}
-
-_log = get_logger(__name__)
 
 
 class DatabaseLedger:

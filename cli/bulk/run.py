@@ -9,7 +9,6 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
 
 from ...base.errors import CommandFailed, FencepostError
-from ...base.metadata import without_trace
 from ...client.lanes import REFUSALS
 from ...outbox.requests import Answer, Wait
 from ...outbox.state.codec import Command
@@ -49,7 +48,6 @@ class BulkRun:
         self._is_scheduled = is_scheduled
         self._on_progress = on_progress
         self._stop_line = 0
-        self._metadata_accepted = False
         self._reading: asyncio.Timeout | None = None
         # For each lane, the future of its latest row. The future's result says whether the next row may be sent.
         self._lane_tail: dict[str, asyncio.Future[bool]] = {}
@@ -136,9 +134,8 @@ class BulkRun:
     async def _submit(self, row: Row, recorded: Recorded | None, settled: asyncio.Future[bool]) -> None:
         command = row.command
         # A node that refuses a command still takes the rest of the frame. So if a refusal would stop the run, the
-        # lane's next row waits for this one's commit. A cluster with a low feature level refuses metadata in that way.
-        tries_metadata = not self._metadata_accepted and bool(command.metadata and without_trace(command.metadata))
-        holds_lane = self.summary.stop_on_error or tries_metadata
+        # lane's next row waits for this one's commit.
+        holds_lane = self.summary.stop_on_error
         # A command that is only accepted may still be lost, and the next one of its lane would then overtake it.
         commits_first = self._is_scheduled or (command.lane and (holds_lane or self._wait is Wait.ACCEPTED))
         first_wait = Wait.COMMITTED if commits_first else self._wait
@@ -160,8 +157,6 @@ class BulkRun:
             settled.set_result(True)
         replayed = answer.replayed
         self.summary.replaced += not replayed and type(command) is Replacement
-        if tries_metadata and not replayed:
-            self._metadata_accepted = True
         if self._wait is Wait.DONE and not answer.code and answer.state not in TERMINAL:
             try:
                 if replayed and self._is_scheduled is not None and await self._is_scheduled(command, answer):

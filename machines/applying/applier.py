@@ -177,7 +177,7 @@ class ProposalApplier[C, R]:
         data, dispensable = unwrap(data)
         envelope = decode_envelope(data)
         if envelope is None or isinstance(envelope, Delivery):
-            raise CommandInvalid("this cluster has a state machine; propose with Node, or a Client newer than 0.7.0")
+            raise CommandInvalid("this cluster has a state machine; propose with Node.propose or Client.propose")
         if envelope.operation_id:
             check_id(envelope.operation_id)
             if envelope.retention is None or min(envelope.retention) < 1:

@@ -76,8 +76,7 @@ class SqliteMachine[C, R](DiskStateMachine[C, R], Engine):
     because they can run again. A migration runs with foreign keys off, and fails if it adds a violation.
 
     With ``apply_on="all"``, every node runs them, and they must be deterministic. ``compare=False`` and a node's
-    ``on_error="stop"`` imply that mode. Unless you pass ``"leader"``, a cluster that release 0.8.0 has run in that
-    mode keeps it until ``fencepost cluster upgrade``.
+    ``on_error="stop"`` imply that mode.
     """
 
     _database: Database

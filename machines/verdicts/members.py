@@ -30,7 +30,7 @@ class Members:
         return node == self._raft.node_id or bool(self._announced.get(node))
 
     def abilities(self, node: str) -> Abilities | None:
-        """None if the member has not connected, has no machine, or runs a release that does not say."""
+        """None if the member has not connected, or has no machine."""
         if node == self._raft.node_id:
             return self.own
         data = self._announced.get(node, b"")

@@ -1,6 +1,6 @@
 """What the nodes tell each other about their machines. The core and the transport see only the fields' types.
 
-Releases since 0.7.0 read these messages, so the order of the encoded fields must not change.
+The previous release reads these messages, so the order of the encoded fields must not change.
 """
 
 from typing import Any, NamedTuple
@@ -84,27 +84,19 @@ class Outcomes(NamedTuple):
 
 
 END_PAUSE = Outcomes(0, 0, 0, {}, "", True, 0)
-"""An announcement without entries tells a node that has given way to take its copy now. Release 0.7.0 ignores it."""
-
-
-_FULL = "full"
-"""It stands in a field that release 0.8.0 ignores."""
+"""An announcement without entries tells a node that has given way to take its copy now."""
 
 
 def encoded(message: Report | Outcomes) -> MachineMessage:
     if isinstance(message, Outcomes):
         return MachineMessage(False, message)
-    # The constants fill the fields that only release 0.7.0 uses. That release reads ``is_verified`` as a demand to
-    # split the replicas, but only beside a ``differs_at``, and a node never reports both. It reads ``has_led`` as the
-    # vote of another build, which does no harm.
-    room = _FULL if message.is_full else ""
+    # The previous release takes the marks for votes only if the seventh field is true.
+    room = "full" if message.is_full else ""
     votes = (*message[:5], not message.is_provisional, True, message.able, message.build, room, message.copied_at)
     return MachineMessage(True, (*votes, *message.failure, *message[9:13], *message[14:16]))
 
 
 def report_in(fields: tuple[Any, ...]) -> Report:
-    after, applied, staged, marks, read_index, is_final, votes, able, build, room, copied_at = fields[:11]
-    if not votes:
-        marks = {index: mark for index, mark in marks.items() if index <= applied}
+    after, applied, staged, marks, read_index, is_final, _, able, build, room, copied_at = fields[:11]
     first = after, applied, staged, marks, read_index, able, build, copied_at
-    return Report._make((*first, Failure(*fields[11:15]), *fields[15:19], not is_final, *fields[19:21], room == _FULL))
+    return Report._make((*first, Failure(*fields[11:15]), *fields[15:19], not is_final, *fields[19:21], bool(room)))

@@ -240,7 +240,7 @@ class LedgerCheck:
         left = self.server if self._has_lost_address() else self._earlier_server
         server = yield from self._find_server(left)
         if server != self.server:
-            self._earlier_server = self.server if server else ""  # An older worker names no server.
+            self._earlier_server = self.server if server else ""  # A worker need not name its server.
             self.held, self.held_since_ns, self._blocking = None, now_ns, True
         was_held, self.server = self.held, server
         self.held = gate.ledger_answered(name, server, self.held_since_ns) if server else None

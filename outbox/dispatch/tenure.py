@@ -210,10 +210,7 @@ class Tenure:
             self._reconciled()
 
     def record_definitions(self) -> None:
-        """Put this node's ``on_end`` definitions into the log.
-
-        If the feature level is too low for that, block the resources that use ``on_end`` until the level is raised.
-        """
+        """Put this node's ``on_end`` definitions into the log."""
         self._follow_ups.record_definitions()
         self._block_or_unblock()
 

@@ -21,7 +21,6 @@ _NAMES = {
 class PeerMachine(NamedTuple):
     exists: bool
     kind: str
-    """Empty if the peer's release does not say."""
     version: int
 
     def __str__(self) -> str:
@@ -56,7 +55,7 @@ class PeerMachines:
         start = f"stop {node}, and start the cluster's program in its place, with the same settings"
         if usual.exists and not own.exists:
             return Misfit(why, f"{start} (`fencepost node start` has no machine)")
-        if own.kind and usual.kind and own.kind != usual.kind:
+        if own.kind != usual.kind:
             return Misfit(why, f"{start} and without the files of the other machine")
         if 0 < own.version < version:
             why = f"{node} was started with version {own.version} of the state machine, and the cluster has {version}"
@@ -69,5 +68,5 @@ class PeerMachines:
         machines = [each for each in known if each.exists]
         if len(machines) * 2 < len(known):
             return PeerMachine(False, "", 0)
-        kinds = Counter(each.kind for each in machines if each.kind)
-        return PeerMachine(True, max(kinds, key=kinds.__getitem__, default=""), 0) if machines else None
+        kinds = Counter(each.kind for each in machines)
+        return PeerMachine(True, max(kinds, key=kinds.__getitem__), 0) if machines else None

@@ -1,7 +1,7 @@
 """The errors that every kind of resource raises."""
 
 import importlib
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
@@ -22,15 +22,6 @@ def unsafe_target(resource: str, place: object, shortfall: str, remedy: str) -> 
     """The error for a target that could lose or repeat commands, although its kind is ``fenced``."""
     step = f"{remedy}; or, if applied commands may be lost, set allow_keyed = true"
     return unavailable(resource, f"{place} is not safe to use: {shortfall}", step)
-
-
-def as_obstacles(check: Callable[[], None]) -> list[tuple[str, str]]:
-    """What ``check`` raises, in the form of ``Capabilities._obstacles``."""
-    try:
-        check()
-    except ResourceUnavailable as error:
-        return [("", f"{error.message.partition(': ')[2]}, so its commands would wait; {error.next_step}")]
-    return []
 
 
 def check_server(resource: str, found: str, wanted: str) -> None:

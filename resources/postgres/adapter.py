@@ -21,7 +21,7 @@ from ...outbox.capabilities import Binding, Success
 from ...outbox.resource import Attempt, AttemptOutcome, Fence, FenceMode, ModeReport, QueryResult, QueryStatus
 from ...outbox.sighting import Sighting
 from ..common.adapter import LedgerAdapter, fence_of
-from ..common.errors import as_obstacles, unavailable, unsafe_target
+from ..common.errors import unavailable, unsafe_target
 from ..common.ledger.decisions import Decisions
 from ..common.ledger.pruning import Row, choose_pruned
 from ..common.ledger.query import UNKNOWN, answer
@@ -168,16 +168,6 @@ class PostgresResource(LedgerAdapter):
 
     async def _sight(self, *, watch: bool) -> Sighting:
         return await sight(self._connection, watch=watch)
-
-    async def _obstacles(self) -> list[tuple[str, str]]:
-        own = self._connection.onlooker()
-        try:
-            async with own.transaction() as session:
-                await self._catalog.describe(session)
-        finally:
-            await own.close()
-        self._connection.shortfall = own.shortfall
-        return as_obstacles(self._check_safe)
 
     def _mark_as_drill(self) -> None:
         self._connection.mark_as_drill()

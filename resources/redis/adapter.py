@@ -18,7 +18,7 @@ from ...outbox.capabilities import Binding
 from ...outbox.resource import Attempt, AttemptOutcome, Fence, QueryResult
 from ..common.adapter import LedgerAdapter, fence_of
 from ..common.binding import try_each
-from ..common.errors import as_obstacles, unsafe_target
+from ..common.errors import unsafe_target
 from ..common.ledger.query import UNKNOWN, answer
 from ..common.ledger.records import StoredFence, check_fence, check_kept, check_release, log_refusal
 from ..common.outcomes import (
@@ -123,13 +123,6 @@ class RedisResource(LedgerAdapter):
             templates = self._templates.items()
             arities = await self._connection.arities({name for _, each in templates for name, _ in each.lengths})
             self.unusable_effects = {effect: why for effect, each in templates if (why := each.misfit(arities))}
-
-    async def _obstacles(self) -> list[tuple[str, str]]:
-        try:
-            await self._connection.open()
-        finally:
-            await self._connection.drop()
-        return as_obstacles(self._check_safe)
 
     def _check_safe(self) -> None:
         if self._shortfall and not self._settings.allow_keyed:

@@ -270,7 +270,7 @@ class ServiceResource(HandlerAdapter):
             return await self._require("look_up", token, holder, "done", **fields)
 
     async def _look_up_successes(self, successes: Sequence[Success], server: str = "") -> list[QueryStatus]:
-        """During a deploy, an older worker may refuse the call. That counts as an outage, so the leader asks again."""
+        """During a deploy, a worker may refuse the call. That counts as an outage, so the leader asks again."""
         if not self._has_ledger:
             return await super()._look_up_successes(successes)
         reply = await self._look_up(successes=list(map(Succeeded.of, successes)), server=server)
@@ -346,7 +346,7 @@ class ServiceResource(HandlerAdapter):
         try:
             reply = await self._send("execute_batch", token, holder, *commands)
             if reply.outcome in ("not_attempted", "missing"):
-                # An older worker does not know the action. If there is another cause, the single calls report it.
+                # This worker does not know the action. If there is another cause, the single calls report it.
                 self.batch_limit = 1
                 return []
             if reply.outcome in ("failed", "retry"):

@@ -199,9 +199,9 @@ class WorkerCall(Struct, kw_only=True, omit_defaults=True):
     server: str = ""
     """For ``look_up``: the only server that may answer."""
     find_server: bool = False
-    """For ``look_up``: the leader only asks which server answers. An older worker then names none."""
+    """For ``look_up``: the leader only asks which server answers. A worker need not name one."""
     sight: Literal["", "database", "users"] = ""
-    """For ``look_up``: a drill asks which database this is, or also who uses it. An older worker does not say."""
+    """For ``look_up``: a drill asks which database this is, or also who uses it. A worker need not say."""
     left: str = ""
     """A server that has lost the database's address. The worker gives up its connections to it."""
 

@@ -22,7 +22,7 @@ from ...outbox.resource import Attempt, AttemptOutcome, Fence, FenceMode, ModeRe
 from ...outbox.sighting import Sighting
 from ..common.adapter import LedgerAdapter, ResourceThread, fence_of
 from ..common.binding import aside
-from ..common.errors import as_obstacles, as_outage, unsafe_target
+from ..common.errors import as_outage, unsafe_target
 from ..common.ledger.decisions import Decisions
 from ..common.ledger.modes import check_step
 from ..common.ledger.pruning import Row, choose_pruned
@@ -128,17 +128,6 @@ class SqliteResource(LedgerAdapter):
     async def _sight(self, *, watch: bool) -> Sighting:
         self._thread.start()
         return await self._thread.call(lambda: sight(self.name, self._settings.path.absolute(), watch=watch))
-
-    async def _obstacles(self) -> list[tuple[str, str]]:
-        found = []
-        with self._connection.onlooker() as connection:
-            for effect, statement in self._statements.items():
-                try:
-                    with contextlib.suppress(TableMissing):
-                        statement.check(connection)
-                except EffectUnusable as error:
-                    found.append((f"effects.{effect}.sql", error.message))
-        return found + as_obstacles(self._check_safe)
 
     def _check_safe(self) -> None:
         if self.guarantee_reason and not self._settings.allow_keyed:

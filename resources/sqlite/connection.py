@@ -91,21 +91,6 @@ class SqliteConnection:
         self._connection = connection
         return connection
 
-    @contextlib.contextmanager
-    def onlooker(self) -> Iterator[sqlite3.Connection]:
-        """Another connection, which only reads. It also sets ``shortfall``. Raises :class:`ResourceUnavailable`."""
-        uri = f"file:{quote(str(self._path))}?mode=rw"  # With mode=ro, SQLite would leave its -wal and -shm behind.
-        try:
-            with contextlib.closing(sqlite3.connect(uri, uri=True, isolation_level=None)) as connection:
-                connection.execute("PRAGMA query_only=ON")
-                connection.execute(f"PRAGMA foreign_keys={self._foreign_keys is not False}")
-                connection.execute("SELECT count(*) FROM sqlite_master").fetchall()
-                modes = re.findall(r"journal_mode\W+(\w+)", self._schema.lower())
-                self.shortfall = _shortfall(self._path, modes[-1] if modes else "wal")
-                yield connection
-        except sqlite3.Error as error:
-            raise self.unavailable(error, "cannot be read", outcome=Outcome.RETRY) from error
-
     def _prepare(self, connection: sqlite3.Connection) -> None:
         try:
             # Another program may have created an empty file. Leave it untouched, since a write-ahead log beside it

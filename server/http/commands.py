@@ -304,13 +304,10 @@ async def list_commands(call: ApiRequest) -> Any:
     named: dict[str, Any] = {"state": None, "states": query.state, "after_index": query.cursor, **times}
     # The query has UNSET in place of None, because msgspec would accept "null" for None.
     named["scheduled"] = None if query.scheduled is UNSET else query.scheduled
-    # A leader of an earlier release ignores the prefix. So it is also searched for, and checked here.
-    named["search"] = query.search or query.prefix
     request = api.ListCommands.parse(await call.parameters() | named)
     page = await call.session.ask(request)
     cursor = str(page.next_after) if page.next_after else None
-    rows = [row for row in page.commands if row.id.startswith(query.prefix or "")]
-    return CommandList(rows, cursor, read=page.read)
+    return CommandList(page.commands, cursor, read=page.read)
 
 
 def query_time_ns(text: str | None) -> int:

@@ -115,7 +115,7 @@ def _node(out: _Scrape, node: WiredNode) -> None:
 def _machine(out: _Scrape, node: WiredNode) -> None:
     version = out.gauge("machine_version", "The cluster's version of an embedded state machine.")
     supported = out.gauge("machine_version_supported", "The version of this program's state machine.")
-    held = out.gauge("machine_version_held_back", "1 for each member, or `feature level`, that holds the version back.")
+    held = out.gauge("machine_version_held_back", "1 for each member that holds the version back.")
     stalled = out.gauge("applying_stalled", "1 while an embedded state machine cannot apply the log.")
     abandoned = out.gauge("machine_abandoned_commands", "Proposals that were abandoned, and are not dismissed.")
     split = out.gauge("machine_split", "1 while the replicas of an embedded state machine differ without a majority.")
@@ -127,8 +127,6 @@ def _machine(out: _Scrape, node: WiredNode) -> None:
         supported.add(status.supported)
         for member in status.held_back_by:
             held.add(1, by=member)
-        if status.needs_cluster_upgrade:
-            held.add(1, by="feature level")
         stalled.add(bool(node.applier.stalled))
 
 

@@ -12,10 +12,9 @@ from fencepost.machines.applying.dedupe import Ids, Remembered
 from fencepost.machines.applying.snapshot_head import write_head
 
 
-def test_ending_without_an_origin_is_written_as_release_0_6_0_does():
+def test_ending_of_release_0_6_0_has_no_origin():
     ending = Delivery("a", None, b"c", 1, 2, ["f"], "e")
-    assert encode_envelope(ending) == b"fpe\x01\x97\xa1a\xc0\xc4\x01c\x01\x02\x91\xa1f\xa1e"
-    assert decode_envelope(encode_envelope(ending)) == ending
+    assert decode_envelope(b"fpe\x01\x97\xa1a\xc0\xc4\x01c\x01\x02\x91\xa1f\xa1e") == ending
 
 
 def test_ending_has_its_origin_as_a_last_field():

@@ -91,10 +91,6 @@ class Hello(msgspec.Struct, frozen=True):
 
     ``supported_level`` is the highest feature level that the sender supports.
     """
-    state_digests: bool = False
-    """Whether the sender accepts ``StateDigest``."""
-    clocks: bool = False
-    """Whether the sender answers ``ClockQuery``."""
     peer_address: str = ""
     """The address at which a peer says that it can be dialled; empty if it does not know."""
     explicit: bool = False
@@ -108,27 +104,21 @@ class Hello(msgspec.Struct, frozen=True):
     no_machine: bool = False
     """Whether a peer runs without an application's state machine."""
     machine_version: int = 0
-    """The version of a peer's state machine; 0 if it has none or does not say. Above 0, it accepts ``Stalled``."""
-    reports: bool = False
-    """Whether the sender accepts ``NodeReport``."""
+    """The version of a peer's state machine; 0 if it has none."""
     to_instance_id: str = ""
     """The instance under which the sender knows the recipient, if both are members."""
     token: str = ""
     """A client's access token."""
     on_behalf_of: Certificate | None = None
     """The caller whose requests a node forwards. Accepted only with a node's certificate."""
-    drills: bool = False
-    """Whether a peer knows what a drill may not do."""
     program: bytes = b""
     """What else a peer's state machine can do (``machines/applying/program.py``)."""
     is_new: bool = False
     """Whether the sender, if it is a founder, gives up when it meets an older cluster (founders.py)."""
     forwarding_port: int = 0
     """The number of a peer's peer port, where it takes forwarded requests."""
-    holds: bool = False
-    """Whether the peer's version supports holds."""
     machine_kind: str = ""
-    """``memory``, ``disk``, ``sqlite`` or ``log``; empty if a peer has no state machine or does not say."""
+    """``memory``, ``disk``, ``sqlite`` or ``log``; empty if a peer has no state machine."""
 
     def __repr__(self) -> str:
         return f"<Hello of {self.role!r} {self.node_id!r}>"  # Without the token.
@@ -152,18 +142,12 @@ class Welcome(msgspec.Struct, frozen=True):
     supported_level: int = 1
     level: int = 1
     level_needs: str = ""
-    state_digests: bool = False
-    clocks: bool = False
-    """Whether the sender answers ``ClockQuery``."""
     peer_address: str = ""
     origin: str = ""
     no_machine: bool = False
     machine_version: int = 0
-    reports: bool = False
-    drills: bool = False
     program: bytes = b""
     forwarding_port: int = 0
-    holds: bool = False
     machine_kind: str = ""
 
 
@@ -247,7 +231,7 @@ _decode_plain_reply = _DECODE[FrameType.REPLY]
 _LONG_NUMBERS = "long_numbers"
 """The key under which a reply lists the paths of the numbers that it carries as strings.
 
-msgpack has no integers beyond 64 bits and no exact decimals. Older clients ignore the key and show the strings.
+msgpack has no integers beyond 64 bits and no exact decimals.
 """
 
 

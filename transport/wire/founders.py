@@ -4,8 +4,8 @@ A node that has run alone does not become a cluster by getting ``peers``, becaus
 other nodes would wait for ever for its vote in their first election. So the older cluster refuses a *new* founder,
 whose log is empty, with :class:`ClusterExists`, and that founder stops for good.
 
-Up to 0.8.0 a majority could found a cluster, and its nodes call themselves new for two minutes more. After that,
-programs may depend on either cluster, and only an operator can choose. Both then go on, and report each other.
+Up to 0.8.0 a majority could found a cluster, so two clusters of one id may exist already. Programs may depend on
+either, and only an operator can choose. Both then go on, and report each other.
 """
 
 from collections.abc import Iterable

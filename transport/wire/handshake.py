@@ -114,12 +114,6 @@ def welcome_to_peer(local: LocalNode) -> Welcome:
         bootstrap_digest=local.bootstrap_digest,
         boot=local.boot,
         process=local.process,
-        # The previous release sends these messages, and admits a node to a drill or a hold, only if they are announced.
-        state_digests=True,
-        clocks=True,
-        reports=True,
-        drills=True,
-        holds=True,
         peer_address=local.peer_address,
         level=level,
         level_needs=FIRST_VERSIONS[level],

@@ -13,7 +13,7 @@ COLUMNS = ("log first", "log last", "log bytes", "cursor lag max", "delivery lag
 
 
 def log_of(nodes: Sequence[Status]) -> LogStatus | None:
-    """The leader may be of a release that does not report its log."""
+    """The leader may lack the log, as it may lack any machine."""
     knowing = [each for each in nodes if each.log]
     return best_informed(knowing).log if knowing else None
 

@@ -91,8 +91,6 @@ def machine_lines(nodes: Sequence[Status]) -> Iterator[str]:
     line = f"machine version {machine.version}"
     if reasons := [f"{node} {reason}" for node, reason in machine.held_back_by.items()]:
         line += f"; version {machine.newest} is held back: {', '.join(reasons)}"
-    if machine.needs_cluster_upgrade:
-        line += f"; version {machine.newest} needs a higher feature level:  fencepost cluster upgrade"
     yield line
 
 

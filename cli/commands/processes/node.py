@@ -11,9 +11,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ....base.errors import ConfigurationError, StorageError
-from ....base.levels import FIRST_LEVEL
 from ....base.settings import format_duration
-from ....raft.core.level import SUPPORTED_LEVEL
 from ....server.config.definitions import check_definitions
 from ....server.config.file import NO_NODE, invalid, load, without_file
 from ....server.config.listening import Listening
@@ -26,6 +24,7 @@ from ....storage.directory.identity import create_directory
 from ....storage.reader import load_identity
 from ...app import PATH, Session, run_async, schedule_exit, start_wait, subcommand
 from ...output import Column, Columns
+from .upgrade_steps import upgrade_steps
 
 if TYPE_CHECKING:
     from ....application.outbox import Outbox
@@ -125,9 +124,8 @@ def serve(session: Session, configuration: NodeConfiguration, run_node: Callable
     examples=("fencepost node check-config n1.toml", "fencepost node check-config n1.toml -o json"),
     help="Check a node's configuration file without starting anything: every problem with its line, and whether "
     "the SQL of each effect is valid, handlers can be imported, and the data directory is this node's. It also reads "
-    "the sources' databases, and warns of a missing table or grant. Until `cluster upgrade`, it reads the resources "
-    "and the data too, and names the steps of the upgrade. FILE may also be the definitions that nodes share, or the "
-    "data directory of a node that has no file.",
+    "the sources' databases, and warns of a missing table or grant. Until `cluster upgrade`, it names the steps of "
+    "the upgrade. FILE may also be the definitions that nodes share, or the data directory of a node that has no file.",
 )
 @click.argument("file", metavar="[FILE]", type=PATH, required=False)
 @click.option(
@@ -155,19 +153,12 @@ def check_config(
     more, warnings = check_definitions(configuration, strict=strict)
     problems += more
     listening = Listening(configuration, lambda: configuration.peers, None)
-    refused = run_async(listening.rehearse)
-    problems += refused
+    problems += run_async(listening.rehearse)
     warnings += listening.problems().values()
     sources = {**configuration.sources, **(outbox._source_settings() if outbox else {})}
     warnings += run_async(lambda: table_warnings(sources.values(), problems))
-    identity = run_async(lambda: _check_directory(configuration, problems))
-    # Until its first election, a new directory has the lowest level and no origin.
-    if identity and identity.level < SUPPORTED_LEVEL and (identity.level > FIRST_LEVEL or identity.origin):
-        from .upgrade_steps import upgrade_steps
-
-        steps = run_async(lambda: upgrade_steps(configuration, identity, outbox, refused))
-        problems += steps.problems
-        warnings += steps.warnings
+    if identity := run_async(lambda: _check_directory(configuration, problems)):
+        warnings += upgrade_steps(identity)
     if not problems and (tls := load_tls(configuration, revoked=lambda certificate: False)):
         warnings += tls.status().warnings
     for warning in warnings:

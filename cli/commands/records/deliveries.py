@@ -24,7 +24,7 @@ _OFFSET = click.IntRange(1, OFFSET_MAX)
 )
 def list_deliveries(session: Session) -> None:
     if (log := session.ask(GetStatus()).log) is None:
-        session.run(lambda client: client.log().info())  # This raises if there is no log. An older one has no status.
+        session.run(lambda client: client.log().info())  # This raises if there is no log.
     items = [{"name": name, **to_wire(each)} for name, each in sorted(log.deliveries.items() if log else ())]
     columns = ("name", "resource", "effect", "offset", "lag", "unfinished", "restored")
     session.render.show("DeliveryList", {"items": items}, columns, rows="items")

@@ -36,7 +36,7 @@ export function assess(body) {
   const held = body.findings.some((each) => each.cause === "held");
   const [resources, sources] = [best.resources, best.sources ?? {}]
     .map((each) => withHealth(each, leader, body.findings.filter(isHalt), held));
-  // The leader may be of a release that does not report its log.
+  // The leader may lack the log, as it may lack any machine.
   const log = best.log ?? up.find((node) => node.log)?.log;
   const cluster = { ...body, nodes, up, leader, best, resources, sources, log, held, found: body.findings };
   const findings = [...healthFindings(cluster), ...backlogFindings(cluster), ...answers(cluster)]
@@ -64,7 +64,7 @@ function healthOf({ health, pause, activation, state = activation, last_error },
   // The list of findings explains a halt once.
   if (halts.some((each) => each.message === health?.last_error)) health = { ...health, last_error: "" };
   if (health) return { ...health, stale: health.stale || !leader };
-  // Only a leader takes readings, and not if it runs an older version.
+  // Only a leader takes readings.
   return { state: state === "unavailable" ? "failing" : "unknown", last_error };
 }
 

@@ -1,7 +1,7 @@
 // The application's state machine: its version, its size, and the last comparison of its replicas.
 
 import { get } from "./api.js";
-import { badge, code, count, facts, h, muted, section, size, time } from "./dom.js";
+import { badge, count, facts, h, muted, section, size, time } from "./dom.js";
 
 /** Only a leader knows about comparisons. Without its answer, the rest of the overview is still worth showing. */
 export const loadMachine = ({ leader, machine_bytes: bytes }) =>
@@ -9,7 +9,7 @@ export const loadMachine = ({ leader, machine_bytes: bytes }) =>
 
 export function machine({ best, log, node, machine_bytes: bytes }, program) {
   if (!best.machine) return null;
-  const { version, newest, held_back_by: reasons, needs_cluster_upgrade: needsUpgrade } = best.machine;
+  const { version, newest, held_back_by: reasons } = best.machine;
   const holders = Object.entries(reasons).map(([name, reason]) => `${name} ${reason}`).join(", ");
   return section(log ? "The log's database" : "State machine", h("div.card.summary", { id: "machine" },
     facts({
@@ -17,8 +17,7 @@ export function machine({ best, log, node, machine_bytes: bytes }, program) {
       [`Size on ${node}`]: bytes != null && size(bytes),
       "Last comparison": bytes != null && comparison(program),
     }),
-    holders && h("small", `Version ${newest} is held back: ${holders}.`),
-    needsUpgrade && h("small", `Version ${newest} needs `, code("fencepost cluster upgrade"), ".")));
+    holders && h("small", `Version ${newest} is held back: ${holders}.`)));
 }
 
 function comparison(program) {

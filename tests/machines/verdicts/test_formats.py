@@ -53,13 +53,13 @@ def test_records(text, record):
     assert decode_change(Entry(9, 1, EntryKind.CLUSTER, 0, text.encode())) == record
 
 
-def test_a_report_has_the_fields_of_release_0_7_0():
+def test_a_report_has_the_fields_of_the_previous_release():
     report = Report(1, 2, 3, {3: 9}, 4, True, "b", 5, Failure(6, 7, "E", True), 8, "d", False, True, is_edited=True)
     fields = [1, 2, 3, {3: 9}, 4, True, True, True, "b", "", 5, 6, 7, "E", True, 8, "d", False, True, False, True]
     assert encoded(report).fields == tuple(fields)
     assert report_in(decode_body(39, msgpack.encode(fields)).fields) == report
-    fields[5:7] = False, False  # The marks behind the applied index are then no votes.
-    assert report_in(fields) == report._replace(marks={}, is_provisional=True)
+    fields[5] = False
+    assert report_in(fields) == report._replace(is_provisional=True)
 
 
 def test_a_recorded_entry(tmp_path):
