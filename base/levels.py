@@ -54,8 +54,6 @@ OMITTED_RESULT_LEVEL = 5
 
 # -- level 6 ---------------------------------------------------------------------------------------
 
-MACHINES_LEVEL = 6
-"""State machines on disk, versions of machines, and endings for a machine."""
 OMITTED_REQUEST_LEVEL = 6
 """A follow-up names a request that was too large to be stored."""
 FAILED_FOLLOW_UPS_LEVEL = 6
@@ -69,8 +67,6 @@ RESUMED_LEVEL = 6
 
 VERDICTS_LEVEL = 7
 """The log records the members' program, the outcomes of the machine's entries, and the entries that are abandoned."""
-RESENT_LEVEL = 7
-"""A proposal that its node sends again is refused if the id of the first try may have been forgotten."""
 
 # -- level 8 ---------------------------------------------------------------------------------------
 
@@ -83,20 +79,12 @@ STABLE_IDS_LEVEL = 8
 
 FORGOTTEN_IDS_LEVEL = 9
 """The state keeps a hash of each forgotten command's id, unless the id itself shows that it is old."""
-LOST_ENDINGS_LEVEL = 9
-"""The state keeps the endings of lost commands that a restored log may create again."""
 LATE_CANCEL_LEVEL = 9
 """Every ended command records a cancellation, and a machine's later command under a cancelled id is a dead letter."""
 CONFIRMATION_LEVEL = 9
 """An operator can confirm that an ended command took no effect in the time that a restore has lost."""
 FIRST_ENDING_LEVEL = 9
 """A full history keeps the command's first ending, so a history that shows no earlier ending has had none."""
-MACHINE_RULES_LEVEL = 9
-"""The log may admit version 4 of the rules for ``apply``, and a ``SqliteMachine`` applies on the leader by default."""
-STREAMS_LEVEL = 9
-"""A ``Log`` rises to version 2, which has streams, and marks the cursors that a restore has taken back."""
-REDRIVE_IN_PLACE_LEVEL = 9
-"""A dead letter that has blocked its lane keeps its lane position when it is redriven."""
 
 # -- level 10 --------------------------------------------------------------------------------------
 

@@ -1,4 +1,4 @@
-"""A row whose id the cluster has forgotten is refused, and the setting for reuse waits for its feature level."""
+"""A row whose id the cluster has forgotten is refused."""
 
 import pytest
 

@@ -1,6 +1,6 @@
 """What ``node check-config`` adds for a node whose cluster has not finished its upgrade. It writes nothing.
 
-Each warning belongs to a marked row of the changelog. They end with ``cluster upgrade``, so a new cluster gets none.
+The warnings belong to rows of the changelog. They end with ``cluster upgrade``, so a new cluster gets none.
 """
 
 from collections.abc import Iterator
