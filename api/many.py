@@ -6,7 +6,9 @@ from typing import Annotated, Any
 from msgspec import Meta, Struct, field
 
 from ..base.errors import FencepostError
+from ..base.principal import READ, SUBMIT, Principal
 from ..base.replies import Int64
+from ..raft.reports import Consistency
 from .commands import (
     CancelCommand,
     CommandRequest,
@@ -16,15 +18,12 @@ from .commands import (
     ResolveCommand,
     RetryCommand,
 )
-from .method import Empty, Timed, change
+from .method import Empty, Query, QueryReply, Timed, View, change, method
 
 IDS_MAX = 512
 RANGES_MAX = 100_000
 SELECTIONS_MAX = 64
 """How many cancellations that ``command.begin_cancel`` has begun may be unfinished at the same time."""
-REQUEST_KEPT = "the request is kept"
-"""If a cancellation is refused but the log has recorded the request, the error message contains these words. Clients
-search the message for them."""
 
 
 class Undecided(Struct):
@@ -121,6 +120,28 @@ class BeginCancelling(Timed[Empty]):
     incarnation: int
     bounds: Annotated[list[Int64], Meta(min_length=2, max_length=2 * RANGES_MAX)]
     note: str = ""
+
+
+class Cancellations(QueryReply):
+    """`commands` has pairs of an id and whether the request was for a selection. `position` is the next `after`."""
+
+    commands: list[tuple[str, bool]]
+    position: tuple[int, int]
+
+
+@method("command.cancellations", READ, Consistency.LEASE)
+class GetCancellations(Query[Cancellations]):
+    """The commands of an effect that this leader was lately asked to cancel, even if that came too late.
+
+    Without `after`, the reply only has the position. A caller that may submit to the resource needs no other right.
+    """
+
+    resource: str
+    effect: str
+    after: tuple[int, int] | None = None
+
+    def view_for(self, principal: Principal) -> View | None:
+        return dict if principal.may(SUBMIT, self.resource) else None
 
 
 def bounds_of(indexes: Iterable[int]) -> list[int]:

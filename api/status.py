@@ -315,6 +315,11 @@ class Status(QueryReply, kw_only=True):
     uptime_s: float
     pid: int
 
+    @property
+    def is_held(self) -> bool:
+        """Whether the cluster executes nothing until it is released."""
+        return any(each.cause == "held" and each.subject == "cluster" for each in self.findings or ())
+
 
 @method("status", READ, Consistency.STALE, while_cut_off=True)
 class GetStatus(Query[Status]):

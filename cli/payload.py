@@ -1,24 +1,17 @@
 """Parses the payloads and times of submissions."""
 
-from __future__ import annotations
-
 import re
 import time
-from collections.abc import Callable
 from datetime import datetime
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
-from ..base.errors import CommandInvalid, OperationIdReused
+from ..base.errors import CommandInvalid
 from ..base.settings import parse_duration
-from ..base.values import InvalidValue, NotJson, parse, rounded
-from ..outbox.requests import Answer, Wait
-from ..outbox.state.codec import TIME_NS_MAX, Command
+from ..base.values import InvalidValue, NotJson, parse
+from ..outbox.state.codec import TIME_NS_MAX
 from .app import UsageProblem
-
-if TYPE_CHECKING:
-    from ..client.api import Client
 
 
 def parse_json(text: str) -> Any:
@@ -37,35 +30,6 @@ def _format_hint(text: str) -> str:
     if re.match(r"[^{[\r\n,;\t]*+[,;\t][^\r\n]*+[\r\n]+\S", text):
         return "this looks like CSV: add --bulk to submit one command per row"
     return ""
-
-
-class ReplayingRounded:
-    """Submits commands, and retries with rounded numbers if the cluster says that the id has another payload.
-
-    Earlier versions rounded long decimals before storing a payload, so an exact resubmission looks like a different
-    command. The log does not show whether a stored number was really rounded, so each such match prints a warning.
-    """
-
-    def __init__(self, client: Client, warn: Callable[[str], None]) -> None:
-        self._client = client
-        self._warn = warn
-        self._warned: set[str] = set()
-
-    async def submit(self, command: Command, *, wait: Wait, timeout_s: float | None = None) -> Answer:
-        try:
-            return await self._client.submit(command, wait=wait, timeout_s=timeout_s)
-        except OperationIdReused:
-            earlier = command._replace(payload=rounded(command.payload))
-            if earlier == command:
-                raise
-        answer = await self._client.submit(earlier, wait=wait, timeout_s=timeout_s)
-        if command.operation_id not in self._warned:  # A command may be submitted again, to wait for its outcome.
-            self._warned.add(command.operation_id)
-            self._warn(
-                f"{command.operation_id} is stored with its long decimals rounded, as earlier versions did; "
-                "this answer is for the rounded values"
-            )
-        return answer
 
 
 def parse_time(text: str, now_ns: int) -> int:

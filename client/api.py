@@ -243,11 +243,13 @@ def use_strict_lanes(client: Client) -> None:
     client._engines.current().use_strict_lanes()
 
 
-async def submit_replacement(client: Client, command: Command, replace: Replace, wait: Wait) -> Answer:
+async def submit_replacement(
+    client: Client, command: Command, replace: Replace, wait: Wait, timeout_s: float | None = None
+) -> Answer:
     """As :meth:`Client.submit`, for the ``command`` that is encoded in ``replace``."""
     lane = (command.resource, command.lane) if command.lane else None
     engine = client._engines.current()
-    return await engine.start(int(wait), encode(replace), command.operation_id, client._timeout_s, lane)
+    return await engine.start(int(wait), encode(replace), command.operation_id, client._limit_s(timeout_s), lane)
 
 
 def restart_timeouts(client: Client) -> None:

@@ -38,6 +38,12 @@ class Listing(AsyncIterator[CommandSummary]):
             self._left = self._left - len(rows) if page.next_after else 0
         return rows
 
+    async def all_rows(self) -> list[Row]:
+        rows: list[Row] = []
+        while page := await self.next_rows():
+            rows += page
+        return rows
+
     async def next_page(self) -> list[CommandSummary]:
         """:meth:`next_rows` for a query that is not ``brief``."""
         return cast("list[CommandSummary]", list(await self.next_rows()))

@@ -14,6 +14,7 @@ from ..api.frames import Frames
 from ..api.handlers.backup import BackupCalls
 from ..api.handlers.binding import BindingCalls
 from ..api.handlers.cancel_finisher import CancelFinisher
+from ..api.handlers.cancellations import RecentCancellations
 from ..api.handlers.checks import CheckCalls
 from ..api.handlers.commands import CommandCalls
 from ..api.handlers.credentials import CredentialCalls
@@ -433,14 +434,15 @@ class WiredNode:
         records = RecordCalls(loop, ports.records.answer if ports.records else None, address)
         loop.observe(records)
         held = HeldRows(lambda: self.sources, rows)
-        single = CommandCalls(loop, self.machine, lambda: effects.acting, address, held.find, held.cancel)
+        recent = RecentCancellations(loop)
+        single = CommandCalls(loop, self.machine, lambda: effects.acting, address, held.find, held.cancel, recent)
         many = ManyCalls(single)
         loop.observe(CancelFinisher(loop, self.machine, lambda: effects.acting is not None, many.cancel))
         handlers = (
             *(FenceCalls(effects), ModeCalls(effects.managed, effects.runtime, effects.authority, permits=self.hold)),
             *(queries, self.levels, self.handover, self.export, ports.machine),
             *ports.handlers,
-            *(single, many),
+            *(single, many, recent),
             CheckCalls(
                 *(loop, self.machine, lambda: self.submissions, self.identity.incarnation),
                 resources=lambda: effects.resources,
@@ -449,7 +451,7 @@ class WiredNode:
             records,
             BindingCalls(effects, rows.require_leader),
             DrillCalls(self.drill, effects, lambda: self.sources, rows.require_leader),
-            ReleaseCalls(lambda: self.sources, rows.require_leader),
+            ReleaseCalls(lambda: self.sources, rows.require_leader, effects.managed),
             RepairCalls(
                 *(self._records, rows.require_leader, lambda: self.sources, queries.may_have_been_applied),
                 is_replaced=self._is_replaced,

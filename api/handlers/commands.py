@@ -57,10 +57,10 @@ from ..commands import (
     ResolveCommand,
     RetryCommand,
 )
-from ..many import REQUEST_KEPT
 from ..method import serves
 from ..resources import Claimed, ClaimResource
 from ..sources import FindRows, WaitingRows
+from .cancellations import RecentCancellations
 from .command_call import CommandCall, SingleCall, no_such_command, unknown_whether
 
 _FINDINGS = {"done": Ruling.DONE, "failed": Ruling.NOT_DONE}
@@ -102,6 +102,7 @@ class CommandCalls:
     leader_address: Callable[[str], str]
     find_rows: Callable[[FindRows, Reply[WaitingRows]], None]
     cancel_rows: Callable[[CancelCommand, WaitingRows, Reply[None]], None]
+    cancellations: RecentCancellations
 
     @serves(CancelCommand)
     def cancel_one(self, request: CancelCommand, reply: Reply[Decision]) -> None:
@@ -125,6 +126,7 @@ class CommandCalls:
 
         self.leading()
         check_note(request.note)
+        self.cancellations.note([self.machine.by_id.get(request.id)], is_selected=False)
         if request.id in self.machine.commands or request.id in self.machine.index_queue:
             self._alone(request, reply, self.cancel, "cancelled")
             return
@@ -408,9 +410,9 @@ def _dismissed(command: CommandRecord) -> Decision:
 
 def _too_late(machine: OutboxMachine, command: CommandRecord) -> WrongState:
     if command.cancel_ns and machine.losses.status(Lost.EFFECT, command.operation_id) is LossStatus.OPEN:
-        return _wrong(command, f"its effect is lost; {REQUEST_KEPT}, so it is redone only by its id")
+        return _wrong(command, "its effect is lost; the request is kept, so it is redone only by its id")
     kept = command.cancel_ns and command.state is not CommandState.SUCCEEDED
-    remark = f"; {REQUEST_KEPT}, so it runs again only if it is redriven by its id" if kept else ""
+    remark = "; the request is kept, so it runs again only if it is redriven by its id" if kept else ""
     return _wrong(command, f"it can no longer be cancelled{remark}")
 
 

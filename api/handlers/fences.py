@@ -1,13 +1,14 @@
 """The calls that go to a resource's adapter: its fence, the fence's mode, and the fields of its effects."""
 
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from functools import partial
 
 from ...base.errors import CommandInvalid, ModeUnsupported, NotFound, NotLeader
 from ...base.field_kinds import unknown_kinds
 from ...base.logs import get_logger
 from ...base.replies import Reply, Token
+from ...base.settings import did_you_mean
 from ...outbox.capabilities import capabilities, open_resource
 from ...outbox.dispatch.authority import Authority
 from ...outbox.dispatch.calls.batch import checked_fence, text_of
@@ -37,10 +38,15 @@ _log = get_logger("fencepost.effects")
 
 def definition_with(effects: EffectsCoordinator, resource: str, effect: str) -> Definition:
     """The definition of a resource that has this effect. Raises :class:`NotFound`."""
-    managed = effects.managed.get(resource)
-    if managed is None or effect not in managed.definition.effects:
-        raise NotFound(f"this node has no effect {effect!r} of a resource {resource!r}")
+    if (managed := effects.managed.get(resource)) is None:
+        raise NotFound(f"this node has no resource {resource!r}{_hint(resource, effects.managed)}")
+    if effect not in (known := managed.definition.effects):
+        raise NotFound(f"resource {resource!r} has no effect {effect!r}{_hint(effect, known)}")
     return managed.definition
+
+
+def _hint(name: str, known: Collection[str]) -> str:
+    return did_you_mean(name, known) or f" (it has {', '.join(sorted(known)) or 'none'})"
 
 
 class FenceCalls:

@@ -3,6 +3,7 @@
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
+from itertools import batched, chain, islice
 from operator import lt
 from typing import Any
 
@@ -15,6 +16,7 @@ from ...outbox.state.untouched import untouched
 from ...raft.node.calls import PendingCall, contained, unknown
 from ..commands import CancelCommand, Decision
 from ..many import (
+    IDS_MAX,
     SELECTIONS_MAX,
     BeginCancelling,
     CancelMany,
@@ -45,6 +47,7 @@ class ManyCalls:
         """Commands that nothing has touched since their submission need no checks, and all fit into one entry."""
         tenure, loop = self.single.leading(), self.single.loop
         check_note(request.note)
+        self.single.cancellations.note(self.single.machine.by_id.get_all(request.ids), is_selected=True)
         check_each = partial(self._run, request, reply, self.single.cancel, "cancelled")
         commands = untouched(self.single.machine, request.ids, tenure.token.term)
         entry = Many.of(Cancel("", tenure.token, False, request.note), request.ids, loop.feature_level())
@@ -107,6 +110,11 @@ class ManyCalls:
             raise Busy(f"{SELECTIONS_MAX} selections are being cancelled already", next_step="retry")
         if len(entry := encode(BeginCancel(bounds, request.note))) > loop.raft.options.entry_bytes_max:
             raise TooLarge("the selection does not fit into a log entry", next_step="select fewer commands")
+        # A run that is still submitting has the newest commands, and must not wait for ``command.cancel_many``.
+        newest = chain.from_iterable(
+            range(end - 1, start - 1, -1) for end, start in batched(bounds[::-1], 2, strict=True)
+        )
+        self.single.cancellations.note(map(machine.by_index.get, islice(newest, IDS_MAX)), is_selected=True)
         open_question = unknown("the cancellation has begun", "repeat the request")
         call = PendingCall(loop, reply, request.limit_s, lambda: open_question)
         propose(loop, entry, applied=lambda: call.answer(Empty()), failed=lambda: call.fail(open_question))

@@ -23,7 +23,9 @@ def ids_of_file(session: Session, resource: str, effect: str, source: str, optio
         nonlocal left_alone
         async with session.client() as client:
             timeout_s = session.settings.timeout_s(CLIENT_TIMEOUT_S)
-            target = await Target.look_up(client, resource, effect, timeout_s, needed=True)
+            target = await Target.look_up(
+                client, resource, effect, timeout_s, {"check_names": True, "allow_undefined": True}
+            )
             for doubt in await reader.doubts(target):
                 raise _at_line(doubt)
             # With these kinds, a line that has replaced its first command is found under the replacement's id.

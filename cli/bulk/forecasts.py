@@ -14,9 +14,9 @@ from ...base.values import rounded
 from ...client.api import Client
 from ...outbox.state.codec import Command
 from ...outbox.state.command_state import CommandState
+from ..replays import Replacement
 from .earlier import Earlier, First
 from .layout import STATE_COLUMN, EarlierResult
-from .replays import Replacement
 from .rows import Refusal, Row
 from .summary import UNSURE_STATES
 from .target import Target
@@ -77,7 +77,7 @@ class Forecaster:
     async def _ask(self, commands: list[Command]) -> list[Forecast]:
         found = await self._ask_exactly(commands)
         for at, forecast in enumerate(found):
-            # A real run retries with rounded numbers (see ``ReplayingRounded``), so the forecast does the same.
+            # A real run retries with rounded numbers (see ``Sender``), so the forecast does the same.
             if (
                 forecast.code == OperationIdReused.code
                 and (earlier := rounded(commands[at].payload)) != commands[at].payload
@@ -145,9 +145,15 @@ class Rehearsal(Forecaster):
         self._no_ids = self._no_values = target.unreachable
         """Why the leader cannot check ids, and why it cannot check values. Once a reason is set, that check is
         skipped."""
-        self._no_values = self._no_values or target.unknown_name
         self.unchecked: dict[str, None] = {}
         """What could not be checked, and why."""
+
+    def state_of(self, forecast: Forecast) -> str:
+        return forecast.state or ("valid" if self.knows_ids else "unchecked")
+
+    def warn_of_rights(self, resource: str, warn: Callable[[str], None]) -> None:
+        if not self.may_submit:
+            warn(f"these credentials may not submit to {resource!r}, so a real run needs others")
 
     async def _answers(self, commands: list[Command]) -> list[_Answer]:
         forecasts = await self._ask(commands)
@@ -186,9 +192,8 @@ class Rehearsal(Forecaster):
         if why:
             self.unchecked[f"whether all values fit the effect: {why}"] = None
         # A missing field is named here rather than by the leader, because this message can suggest a ``--map`` option.
-        unknown = self._target.unknown_name if self._needs_leader else ""
         return [
-            (self._target.misfit(command) if misfit or why else "") or unknown or misfit
+            (self._target.misfit(command) if misfit or why else "") or misfit
             for command, misfit in zip(commands, misfits, strict=True)
         ]
 

@@ -17,6 +17,7 @@ _SKIPPED_SHOWN = 10
 _ALWAYS_SHOWN = ("lines", "submitted", *(fate.value for fate in Fate), "conflicts", "resumed")
 _SHOWN_IF_ANY = ("replaced", "failed_earlier", "repeated", "skipped")
 _TO_REPLACE = "if a row's command has failed, correct the row and pass --replace failed"
+_TO_GO_ON = "to go on, correct or remove the rows that must not run, and submit the file with --replace cancelled"
 
 
 class Report:
@@ -95,9 +96,14 @@ class Report:
         if summary.reroutes:
             times = "once" if summary.reroutes == 1 else f"{summary.reroutes} times"
             footer.append(f"the leader changed {times}; the longest pause was {summary.longest_reroute_s:.1f} s")
-        if summary.fates[Fate.UNKNOWN] and (summary.interrupted or summary.stopped):
+        is_open = summary.is_cancelled or (summary.fates[Fate.UNKNOWN] and (summary.interrupted or summary.stopped))
+        if summary.withdrawn is not None:
+            footer.append(f"the run has cancelled the rest of the rows that it had sent: {summary.withdrawn}")
+        elif is_open:
             footer.append(f"commands that were committed still run; if the file is wrong{self._cancel}")
-        if summary.fates[Fate.UNKNOWN] or summary.first_error or summary.interrupted:
+        if summary.is_cancelled:
+            footer.append(_TO_GO_ON)
+        elif summary.fates[Fate.UNKNOWN] or summary.first_error or summary.interrupted:
             footer.append("run the same command again: operation ids make it safe")
         footer += self._next_step()
         footer += sorted({f"see: fencepost explain {problem['code']}" for problem in summary.problems})
@@ -129,7 +135,7 @@ class Report:
             remarks.append(f"sum of {name!r}{of}: {sums['all']}{part}")
         if summary.failed_earlier:
             remarks.append(f"the lines that failed earlier {replayed}, not executed again")
-        if self._may_replace and not self._replaces:
+        if self._may_replace and not (self._replaces or summary.is_cancelled):
             remarks.append(_TO_REPLACE)
         if summary.stopped or summary.interrupted:
             what = "interrupted" if summary.interrupted else f"stopped {summary.stopped}"

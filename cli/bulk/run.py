@@ -5,6 +5,7 @@ strict (client/lanes.py), so that it sends nothing more of a lane after a row ha
 """
 
 import asyncio
+import math
 from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
 
@@ -13,10 +14,10 @@ from ...client.lanes import REFUSALS
 from ...outbox.requests import Answer, Wait
 from ...outbox.state.codec import Command
 from ...outbox.state.record import TERMINAL
+from ..replays import OwnRepeats, Replacement
 from .journal import Journal, Recorded
-from .replays import OwnRepeats, Replacement
 from .rows import Refusal, Row
-from .summary import Fate, LineOutcome, Status, Summary
+from .summary import Fate, LineOutcome, Status, Summary, concerns_one_line
 
 
 class BulkRun:
@@ -25,7 +26,8 @@ class BulkRun:
     A line cannot schedule a command, but it can repeat the id of a scheduled one. With ``is_scheduled``, each line
     first waits for its commit, and that function then says whether to do without the outcome.
 
-    ``on_progress`` is called whenever a command has got as far as ``wait`` asks for.
+    ``on_progress`` is called whenever a command has got as far as ``wait`` asks for. ``prepare`` is awaited before
+    the first valid line. ``explain`` gives the reason why a command has no outcome, with advice if it is asked to.
     """
 
     def __init__(
@@ -38,8 +40,12 @@ class BulkRun:
         on_end: Callable[[LineOutcome], None],
         is_scheduled: Callable[[Command, Answer], Awaitable[bool]] | None = None,
         on_progress: Callable[[], None] = lambda: None,
+        *,
+        prepare: Callable[[], Awaitable[None]],
+        explain: Callable[..., Awaitable[FencepostError]],
     ) -> None:
-        self.summary = summary
+        self.summary, summary.on_stop = summary, self._stop
+        self._prepare, self._explain = prepare, explain
         self._client = client
         self._wait = wait
         self._window = window
@@ -47,7 +53,8 @@ class BulkRun:
         self._on_end = on_end
         self._is_scheduled = is_scheduled
         self._on_progress = on_progress
-        self._stop_line = 0
+        self._last_line = math.inf
+        """The last line that may be sent."""
         self._reading: asyncio.Timeout | None = None
         # For each lane, the future of its latest row. The future's result says whether the next row may be sent.
         self._lane_tail: dict[str, asyncio.Future[bool]] = {}
@@ -67,20 +74,20 @@ class BulkRun:
 
     async def _start_all(self, rows: AsyncIterator[Row | Refusal], group: asyncio.TaskGroup) -> None:
         room = asyncio.Semaphore(self._window)
-        unbound = self._journal
+        is_prepared = False
         async for row in rows:
             if self.summary.stopped:
                 break
             if isinstance(row, Refusal):
                 self._count(row.ending, stops=row.stops_run)
                 continue
-            if unbound is not None:
+            if not is_prepared:
                 try:
-                    await unbound.bind()
+                    await self._prepare()
                 except FencepostError as error:
                     self._end(row, Fate.NOT_SUBMITTED, error)
                     break
-                unbound = None
+                is_prepared = True
             recorded = self._journal.recall(row) if self._journal is not None else None
             if recorded is not None and recorded.is_believed:
                 self._resumed(row, recorded)
@@ -99,13 +106,6 @@ class BulkRun:
         self.summary.resumed += 1
         self._count(LineOutcome(row.line, recorded.operation_id, recorded.fate, None, recorded.status, True))
 
-    def _stopped_before(self, line: int) -> bool:
-        """Whether this line must not be sent because the run has stopped.
-
-        An invalid line stops only the lines after it, whereas an outage stops all lines.
-        """
-        return bool(self.summary.stopped) and line > self._stop_line
-
     async def _one(self, row: Row, recorded: Recorded | None) -> None:
         # Tasks start in creation order, so rows join their lane in file order.
         before = self._lane_tail.get(row.command.lane)
@@ -117,7 +117,7 @@ class BulkRun:
             # Of two different commands with one id, the earlier line must win, even if it has to wait for its lane.
             if (first := self._first_with_id.get(row.command.operation_id)) and first[0] != row.command:
                 await asyncio.wait([first[1]])
-            if (before is not None and not await before) or self._stopped_before(row.line):
+            if (before is not None and not await before) or row.line > self._last_line:
                 self._end(row, Fate.NOT_SUBMITTED)
                 return
             sent = True
@@ -151,7 +151,7 @@ class BulkRun:
         except FencepostError as error:
             if isinstance(error, REFUSALS) and not settled.done():
                 settled.set_result(True)  # A refused command never runs, so the lane's next row may be sent.
-            self._end(row, Fate.of(error), error)
+            await self._end_without_answer(row, Fate.of(error), error)
             return
         if holds_lane:
             settled.set_result(True)
@@ -169,7 +169,7 @@ class BulkRun:
                 answer = await self._client.submit(command, wait=Wait.DONE)
             except FencepostError as error:
                 # The command is committed, and only its outcome is unknown.
-                self._end(row, Fate.UNKNOWN, error)
+                await self._end_without_answer(row, Fate.UNKNOWN, error)
                 return
         self._on_progress()
         replayed = replayed or answer._was_known_to_resource
@@ -182,13 +182,23 @@ class BulkRun:
             self._journal.record(row, Recorded(command.operation_id, fate, status))
         self._count(LineOutcome(row.line, command.operation_id, fate, failure, status, replayed))
 
+    async def _end_without_answer(self, row: Row, fate: Fate, error: FencepostError) -> None:
+        if fate is Fate.UNKNOWN and not concerns_one_line(error):
+            is_first = not self.summary.stopped
+            self.summary.stop(f"at line {row.line}: {error.code}", error=error)  # No line is sent during the question.
+            error = await self._explain(row.command.operation_id, error, advises=is_first)
+            self.summary.first_error = error if is_first else self.summary.first_error
+        self._end(row, fate, error)
+
     def _end(self, row: Row, fate: Fate, error: FencepostError | None = None) -> None:
         """Count a line for which the cluster has not reported the command's state."""
         self._count(LineOutcome(row.line, row.command.operation_id, fate, error))
 
     def _count(self, ending: LineOutcome, *, stops: bool = False) -> None:
-        if self.summary.count(ending, stops=stops):
-            self._stop_line = 0 if self.summary.first_error else ending.line
-            if self._reading is not None:
-                self._reading.reschedule(0)
+        self.summary.count(ending, stops=stops)
         self._on_end(ending)
+
+    def _stop(self, last_line: int) -> None:
+        self._last_line = last_line
+        if self._reading is not None and not self._reading.expired():
+            self._reading.reschedule(0)

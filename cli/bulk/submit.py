@@ -2,14 +2,11 @@
 
 import asyncio
 import os
-import shlex
 from collections.abc import AsyncGenerator, AsyncIterator, Iterator
 from contextlib import ExitStack, aclosing, contextmanager, suppress
 from functools import partial
 from typing import IO, Any
 
-from ...api.commands import GetCommand
-from ...base.errors import FencepostError
 from ...client.api import restart_timeouts, use_strict_lanes, watch_unsure_replays
 from ...outbox.requests import Answer, Wait
 from ...outbox.state.codec import Command
@@ -17,15 +14,16 @@ from ...outbox.state.command_state import CommandState
 from ...outbox.state.record import AT_REST
 from ..app import CLIENT_TIMEOUT_S, Session, UsageProblem, hangup_terminates, run_async
 from ..input_files import open_source
+from ..replays import OwnRepeats
 from ..scheduled import not_due, scheduled_beyond
-from ..unknown_names import warning_if_unknown
+from ..unknown_names import require_defined
+from ..waiting import explained
 from .earlier import Earlier
 from .forecasts import Forecaster, Rehearsal, Rows
 from .journal import Journal
 from .layout import Cells, Record, Skipped
 from .progress import progress_display
 from .reader import Reader
-from .replays import OwnRepeats, Sender
 from .report import Report
 from .results import Results
 from .rows import Refusal, Row
@@ -34,8 +32,7 @@ from .source import is_regular_file
 from .summary import Fate, LineOutcome, Status, Summary, repeat_text
 from .sums import Sums
 from .target import ExtraFields, Target, with_checked_header
-
-LOOKUP_TIMEOUT_S = 1.0
+from .watch import WatchingSender
 
 
 def submit_bulk(session: Session, resource: str, effect: str, source: str, wait: Wait, options: dict[str, Any]) -> int:
@@ -59,8 +56,8 @@ class _Bulk:
         self._resource, self._effect = resource, effect
         self._warn, self._timeout_s = session.render.warning, session.settings.timeout_s(CLIENT_TIMEOUT_S)
         self.summary = Summary(stop_on_error=options["stop_on_error"])
-        self._cancel = options["cancel_command"]
-        advice = f":  {self._cancel}" if is_regular_file(stream) else f", send it again into:  {self._cancel} --yes"
+        cancel = options["cancel_command"]
+        advice = f":  {cancel}" if is_regular_file(stream) else f", send it again into:  {cancel} --yes"
         self._report = Report(session.render, self.summary, advice, replaces=bool(options["replace"]))
         self._reader = Reader(resource, effect, stream, options, self._warn, stack)
         self._source = self._reader.source
@@ -73,6 +70,7 @@ class _Bulk:
         self._open_repeats: dict[int, int] = {}
         """For each such row that repeats an earlier line, that line."""
         self._client = session.client(timeout_s=CLIENT_TIMEOUT_S)
+        self._sender = WatchingSender(self._client, self._warn, self.summary, stack)
         self._results = None
         if options["results"] is not None:
             _check_distinct(options["results"], stream, options["resume_file"])
@@ -89,51 +87,42 @@ class _Bulk:
                 raise not_due(command.operation_id, not_before_ns)
             return bool(not_before_ns)
 
-        # A pipe cannot be named. But if the effect is unknown, no other input has commands for it that could run.
-        everything = ("fencepost", "command", "cancel", "--resource", self._resource, "--effect", self._effect)
-        cancel = self._cancel if self._source.is_file else shlex.join(everything)
-        names = warning_if_unknown(session, self._resource, self._effect, cancel, linger=wait is not Wait.DONE)
-        async with client, names:
+        async def prepare() -> None:
+            if target.failure and not options["allow_undefined"]:  # No leader has confirmed the names yet.
+                await require_defined(client, self._resource, self._effect, self._timeout_s)
+            if self._journal:
+                await self._journal.bind()
+
+        async with client:
             use_strict_lanes(client)
             target = await self._target()
             rows = self._rows(Forecaster(client, options["replace"], self._report.warn, self._earlier), target)
             if not options["allow_missing_fields"]:
                 rows = with_checked_header(rows, target, client, self._warn)
-            submitter = OwnRepeats(Sender(client, self._warn), target.last_index)
+            submitter = OwnRepeats(self._sender, target.last_index)
             watch_unsure_replays(client, submitter.note_unsure)
             asks = is_scheduled if wait is Wait.DONE and target.may_have_scheduled else None
             # A slow target may need longer than the default timeout for a window of commands. A chosen timeout stands.
             on_progress = partial(restart_timeouts, client) if session.settings.timeout_ns is None else lambda: None
             run = BulkRun(
-                submitter, self.summary, wait, options["window"], self._journal, self._ended, asks, on_progress
-            )
+                submitter, self.summary, wait, options["window"], self._journal, self._ended, asks, on_progress,
+                prepare=prepare, explain=partial(explained, client),
+            )  # fmt: skip
             try:
                 with self._counting():
                     if await self._is_clear(target):
-                        async with progress_display(session.render, self.summary, self.summary.total):
+                        progress = progress_display(session.render, self.summary, self.summary.total)
+                        async with progress, self._sender.watching(self._resource, self._effect):
                             await run.run(rows)
-                        await self._explain_wait()
             finally:
                 self.summary.reroutes, self.summary.longest_reroute_s = client.reroutes.count, client.reroutes.longest_s
                 self._report.show_summary()
-
-    async def _explain_wait(self) -> None:
-        """Say what the first line without an outcome waits for. Running the file again would only wait for it again."""
-        unknown = [each for each in self.summary.problems if each["fate"] == Fate.UNKNOWN.value]
-        if first := min(unknown, key=lambda each: int(each["line"]), default=None):
-            with suppress(FencepostError):
-                found = await self._client.ask(GetCommand(first["id"]), timeout_s=LOOKUP_TIMEOUT_S)
-                if found.explanation:
-                    first["message"] += f"; {found.explanation}"
-                    self._report.warn(first["line"], first["id"], found.explanation)
 
     async def rehearse(self) -> None:
         summary = self.summary
         async with self._client as client:
             target = await self._target()
-            if target.unknown_name:
-                self._warn(target.unknown_name)
-            elif target.failure:
+            if target.failure:
                 self._warn(f"the payloads are not compared with the effect: {target.failure}")
             kinds, needs_leader = self._options["replace"], self._options["check_names"]
             rehearsal = Rehearsal(client, kinds, self._report.warn, self._earlier, target, needs_leader=needs_leader)
@@ -142,16 +131,16 @@ class _Bulk:
                     if not await self._is_clear(target):
                         return
                     async for row in self._rows(rehearsal, target):
-                        ending = self._foreseen(row, rehearsal.knows_ids) if isinstance(row, Row) else row.ending
+                        ending = self._foreseen(row, rehearsal) if isinstance(row, Row) else row.ending
                         self._ended(ending)
-                        if summary.count(ending, stops=isinstance(row, Refusal) and row.stops_run):
+                        summary.count(ending, stops=isinstance(row, Refusal) and row.stops_run)
+                        if summary.stopped:
                             break
             finally:
-                if not rehearsal.may_submit:
-                    self._warn(f"these credentials may not submit to {self._resource!r}, so a real run needs others")
+                rehearsal.warn_of_rights(self._resource, self._warn)
                 self._report.show_check(list(rehearsal.unchecked), knows_ids=rehearsal.knows_ids)
 
-    def _foreseen(self, row: Row, knows_ids: bool) -> LineOutcome:
+    def _foreseen(self, row: Row, rehearsal: Rehearsal) -> LineOutcome:
         forecast, summary = row.forecast, self.summary
         assert forecast is not None
         if forecast.state is None or row.repeats:
@@ -163,8 +152,9 @@ class _Bulk:
                 self._report.warn(
                     row.line, forecast.id, f"would be replayed, and is {forecast.state}: {forecast.error}"
                 )
-        status = Status(forecast.state or ("valid" if knows_ids else "unchecked"), "", forecast.error)
-        return LineOutcome(row.line, forecast.id, Fate.DONE, None, status)
+        return LineOutcome(
+            row.line, forecast.id, Fate.DONE, None, Status(rehearsal.state_of(forecast), "", forecast.error)
+        )
 
     def write_results(self) -> None:
         if self._results is None or not (self._has_begun or self.summary.stopped):
@@ -178,8 +168,7 @@ class _Bulk:
             self._warn(f"--results {self._options['results']} is from an earlier run, and is kept because {why}")
 
     async def _target(self) -> Target:
-        needed = self._options["check_names"]
-        return await Target.look_up(self._client, self._resource, self._effect, self._timeout_s, needed=needed)
+        return await Target.look_up(self._client, self._resource, self._effect, self._timeout_s, self._options)
 
     async def _is_clear(self, target: Target) -> bool:
         """Survey a file, and report its doubts."""
@@ -231,6 +220,8 @@ class _Bulk:
     def _ended(self, ending: LineOutcome) -> None:
         if ending.error is not None or (ending.status and ending.status.error) or ending.fate is Fate.FAILED:
             self._report.problem(ending)
+            if ending.status and ending.status.state == CommandState.CANCELLED and not ending.is_earlier:
+                self._sender.note_cancelled(ending.operation_id)  # A new leader does not know of the request.
         cells, repeats = self._open_cells.pop(ending.line, None), self._open_repeats.pop(ending.line, 0)
         if repeats := 0 if ending.fate in (Fate.REFUSED, Fate.NOT_SUBMITTED) else repeats:
             self.summary.repeated += 1

@@ -1,6 +1,7 @@
 """What has happened to each line of a bulk run, and the counts of the whole run."""
 
 from collections import Counter
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any, NamedTuple
@@ -130,14 +131,30 @@ class Summary:
     problems: list[dict[str, Any]] = field(default_factory=list)
     first_error: FencepostError | None = None
     """The first error that stopped the run."""
+    is_cancelled: bool = False
+    """Whether someone has cancelled a selection of the run's rows."""
+    withdrawn: int | None = None
+    """How many more the run has then cancelled itself, or None if it could not."""
+    on_stop: Callable[[int], None] = lambda line: None
+    """Is called when the run stops, with the last line that may still be sent."""
 
-    def count(self, ending: LineOutcome, *, stops: bool = False) -> bool:
-        """Returns whether this line is the one that stops the run."""
+    def stop(self, why: str, last_line: int = 0, error: FencepostError | None = None) -> None:
+        if not self.stopped:
+            self.stopped, self.first_error = why, error
+            self.on_stop(last_line)
+
+    def stop_as_cancelled(self) -> None:
+        if not self.is_cancelled:  # This overrides an invalid line, before which the run would go on sending.
+            self.is_cancelled, self.stopped = True, ""
+            self.stop("because someone has cancelled a selection of its rows")
+
+    def count(self, ending: LineOutcome, *, stops: bool = False) -> None:
+        """An invalid line stops only the lines after it, whereas an outage stops all lines."""
         line, operation_id, fate, error, _, is_earlier = ending
         self.fates[fate] += 1
         self.failed_earlier += is_earlier and fate is Fate.FAILED
         if error is None:
-            return False
+            return
         self.conflicts += isinstance(error, errors.OperationIdReused | errors.OperationIdExpired)
         if len(self.problems) < PROBLEMS_MAX:
             problem = {
@@ -148,11 +165,10 @@ class Summary:
                 "message": error.message,
             }
             self.problems.append(problem | ({"replayed": True} if is_earlier else {}))
-        if self.stopped or not (stops or self.stop_on_error or not concerns_one_line(error)):
-            return False
-        self.stopped = f"at line {line}: {error.code}"
-        self.first_error = None if concerns_one_line(error) else error
-        return True
+        if not concerns_one_line(error):
+            self.stop(f"at line {line}: {error.code}", error=error)
+        elif stops or self.stop_on_error:
+            self.stop(f"at line {line}: {error.code}", line)
 
     def skip(self, line: int, row: Skipped) -> None:
         self.skipped += 1
@@ -185,6 +201,8 @@ class Summary:
             "reroutes": self.reroutes,
             "longest_reroute_s": round(self.longest_reroute_s, 6) if self.reroutes else None,
             "stopped": self.stopped or None,
+            "cancelled": self.is_cancelled,
+            "withdrawn": self.withdrawn,
             "interrupted": self.interrupted,
             "unread": self.unread,
             "problems": sorted(self.problems, key=lambda problem: int(problem["line"])),
@@ -194,9 +212,11 @@ class Summary:
     def exit_code(self) -> int:
         """The exit code for the most serious result of any line.
 
-        In order: 5 for an unknown outcome, 3 or 4 for an unavailable cluster, 6 for an id conflict, 8 for a failed
-        command, and 2 for a refused line.
+        In order: 8 if the run was cancelled, which a script must not repeat; 5 for an unknown outcome; 3 or 4 for an
+        unavailable cluster; 6 for an id conflict; 8 for a failed command; and 2 for a refused line.
         """
+        if self.is_cancelled:
+            return 8
         if self.fates[Fate.UNKNOWN]:
             return 5
         if self.first_error is not None:

@@ -5,17 +5,18 @@ from collections.abc import AsyncIterator, Callable, Iterable
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from itertools import compress
+from typing import Any
 
 from ...api.resources import GetEffectFields
 from ...api.status import GetStatus
-from ...base.errors import CommandInvalid, FencepostError
+from ...base.errors import CommandInvalid, FencepostError, NotFound
 from ...base.field_kinds import FieldKinds, unknown_kinds
 from ...base.principal import PermissionDenied
 from ...base.shapes import Shape, columns_metadata, lacks_fields, unknown_fields
 from ...base.values import parse, shown
 from ...client.api import Client
 from ...outbox.state.codec import Command, with_metadata
-from ..unknown_names import unknown_name
+from ..unknown_names import undefined
 from .fields import map_suggestion
 from .paths import has_field
 from .rows import Refusal, Row
@@ -25,8 +26,6 @@ LOOKUP_S = 2.0
 
 @dataclass(slots=True)
 class Target:
-    unknown_name: str = ""
-    """Says so if the leader lacks the resource or the effect."""
     required: list[str] = field(default_factory=list)
     """The fields that every payload needs."""
     shapes: list[Shape] = field(default_factory=list)
@@ -45,8 +44,11 @@ class Target:
     """The end of the leader's log, or 0 if that is not known."""
 
     @classmethod
-    async def look_up(cls, client: Client, resource: str, effect: str, timeout_s: float, *, needed: bool) -> Target:
-        """If the answer is ``needed``, this waits for all of ``timeout_s``, and fails without the leader's status."""
+    async def look_up(
+        cls, client: Client, resource: str, effect: str, timeout_s: float, options: dict[str, Any]
+    ) -> Target:
+        """With ``check_names``, this waits for all of ``timeout_s``, and fails without the leader's status."""
+        needed = options["check_names"]
         target, timeout_s = cls(), timeout_s if needed else min(timeout_s, LOOKUP_S)
 
         async def ask_status() -> None:
@@ -58,7 +60,6 @@ class Target:
                 target.unreachable = "" if isinstance(error, PermissionDenied) else error.message
                 return
             resources, target.last_index = status.resources, status.last_index
-            target.unknown_name = unknown_name(resources, resource, effect)
             target.may_have_scheduled = resource not in resources or resources[resource].scheduled > 0
             target.is_paused = resource in resources and resources[resource].pause is not None
 
@@ -68,6 +69,8 @@ class Target:
                 target.required, target.shapes, target.may_wait = fields.required, fields.shapes, fields.may_wait
                 target.kinds = fields.kinds
             except FencepostError as error:
+                if isinstance(error, NotFound) and not options["allow_undefined"]:
+                    raise undefined(error) from error
                 target.failure = error.message
 
         await asyncio.gather(ask_status(), ask_fields())
@@ -103,7 +106,7 @@ async def with_checked_header(
     fits = False
     async for row in rows:
         if not fits and isinstance(row, Row) and row.cells is not None:
-            if target.failure and not target.unknown_name:
+            if target.failure:
                 warn(f"the CSV header is not compared with the effect: {target.failure}")
             fits = not (misfit := target.misfit(row.command))
             if misfit and target.is_paused:

@@ -4,7 +4,7 @@ The status page gets the latest of the dry runs that are made on its behalf, how
 """
 
 import asyncio
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import AsyncExitStack
 from functools import partial
 
@@ -16,6 +16,7 @@ from ...base.holds import began_with_hold, release_without
 from ...base.replies import Reply
 from ...base.units import SECOND
 from ...outbox.dispatch.calls.batch import text_of
+from ...outbox.dispatch.context import ManagedResource
 from ...outbox.dispatch.sources import Leadership
 from ...raft.node.apply.counterparts import Counterpart
 from ...raft.node.calls import PendingCall, unknown
@@ -33,7 +34,13 @@ PREVIEW_FRESH_NS = 30 * SECOND
 
 
 class ReleaseCalls:
-    def __init__(self, sources: Callable[[], SourceCoordinator], require_leader: Callable[[], None]) -> None:
+    def __init__(
+        self,
+        sources: Callable[[], SourceCoordinator],
+        require_leader: Callable[[], None],
+        managed: Mapping[str, ManagedResource],
+    ) -> None:
+        self._managed = managed
         self._sources = sources
         self._require_leader = require_leader
         self._checking = False
@@ -78,7 +85,7 @@ class ReleaseCalls:
         if not tenure.hold:
             self._store(request, tenure, call, Released(was_held=False))
             return
-        messages, preview = records.messages(), Preview(records, tenure.token)
+        messages, preview = records.messages(), Preview(records, tenure.token, self._managed)
         found: list[Checked] = []
 
         async def check() -> Released:

@@ -224,7 +224,7 @@ def test_health_includes_a_source_and_an_undefined_resource_that_are_not_ok(shop
     with shop.single() as single:
         with closing(shop.connect()) as database, database:
             database.execute("INSERT INTO fencepost_outbox (resource, effect) VALUES ('bank', 'typo')")
-        shop.cli("submit", "gone", "pay", "1", "--wait", "committed")
+        shop.cli("submit", "gone", "pay", "1", "--wait", "committed", "--allow-undefined")
         eventually(lambda: "refused-rows" in shop.causes())
         wait_for_source(single)
         unwell = {name for name, each in asyncio.run(shop.outbox.health()).items() if each.state != "ok"}

@@ -2,14 +2,15 @@
 
 import shutil
 from pathlib import Path
+from typing import Any
 
 from .nodes import Cluster
 from .running import run
 
 
-def restored(folder: Path, cluster: Cluster, *options: str) -> Cluster:
+def restored(folder: Path, cluster: Cluster, *options: str, **keywords: Any) -> Cluster:
     """Save a running cluster, and return one in ``folder`` that is restored from it and not started yet."""
-    new, backup = Cluster(folder), str(folder / "backup")
+    new, backup = Cluster(folder, **keywords), str(folder / "backup")
     assert run("snapshot", "save", backup, "--endpoints", cluster.endpoints).exit_code == 0
     data_dir = folder / cluster.nodes["n1"].directory.path.name
     assert run("snapshot", "restore", backup, str(data_dir), *options).exit_code == 0

@@ -68,6 +68,7 @@ class Cluster:
         spare: tuple[str, ...] = (),
         definitions: str = LEDGER,
         handlers: bool = False,
+        on_dead: str = "continue",
         election_timeout: str = "60s",
         is_new: bool = False,
     ) -> None:
@@ -81,6 +82,7 @@ class Cluster:
         self._is_short = len(self._up) < len(voters)
         self._is_new = is_new
         self._handlers = handlers
+        self._dispatch = DispatchPolicy(on_dead=OnDead(on_dead))
         self._began_at = 0
         self._stack = ExitStack()
         self.peers = free_peer_addresses((*voters, *spare), random.Random(), reserved=self._stack)
@@ -198,8 +200,8 @@ class Cluster:
         mail = PythonResource("mail", effects, guarantee=Guarantee.KEYED, horizon_ns=0)
         return Extensions(
             resources={
-                # Its lanes go on, so that a test can put commands in any state behind a dead letter.
-                "bank": Definition(bank, RetryPolicy(max_attempts=1), dispatch=DispatchPolicy(on_dead=OnDead.CONTINUE)),
+                # By default its lanes go on, so that a test can put commands in any state behind a dead letter.
+                "bank": Definition(bank, RetryPolicy(max_attempts=1), dispatch=self._dispatch),
                 "mail": Definition(mail, RetryPolicy(backoff_ns=1000 * _DAY_NS, backoff_max_ns=1000 * _DAY_NS)),
             }
         )

@@ -52,7 +52,7 @@ def run_one_poll(*arguments: str) -> Result:
 def error_of(result: Result) -> dict[str, Any]:
     """The JSON error on stderr of a command run with -o json."""
     documents = [json.loads(line) for line in result.stderr.splitlines()]
-    found: dict[str, Any] = next(document["error"] for document in documents if document["kind"] == "Error")
+    found: dict[str, Any] = next(document["error"] for document in documents if document.get("kind") == "Error")
     return found
 
 

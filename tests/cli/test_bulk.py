@@ -109,7 +109,7 @@ def test_nested_fields_can_be_named_by_a_dotted_path(cluster: Cluster, tmp_path:
     rows = [{"m": [{"k": "x"}], "p": {"v": 1}, "w": {"l": "L"}}, {"m": [{"k": "y"}], "w": {"l": None}}]
     source = write(tmp_path / "rows", rows)
     flags = ("--id-field", "m.0.k", "--lane-field", "w.l", "--payload-field", "p")
-    code, body = bulk(cluster, source, *flags, "--wait", "committed", effect="undefined")
+    code, body = bulk(cluster, source, *flags, "--wait", "committed", "--allow-undefined", effect="undefined")
     assert (code, counts(body)) == (2, {"done": 1, "refused": 1})
     assert body["problems"][0]["message"] == "the line has no 'p', where --payload-field looks for the payload"
     assert (cluster.ids(lane="L"), cluster.get("x")["payload"]) == (["x"], '{"v":1}')
@@ -280,20 +280,6 @@ def test_a_dry_run_checks_every_line_and_submits_nothing(cluster, tmp_path):
     assert (cluster.tap.submissions, (tmp_path / "journal").exists()) == ([], False)
     offline = run(*words[:4], write(tmp_path / "rows", [{"id": 1}]), "--dry-run", "--endpoints", unused_address())
     assert (offline.exit_code, "nothing was submitted" in offline.stdout) == (0, True)
-
-
-@pytest.mark.parametrize(("names", "hint"), [(("ledger", "credti"), "'credit'"), (("legder", "credit"), "'ledger'")])
-def test_a_dry_run_warns_of_a_misspelt_name_and_fails_for_it_on_request(cluster, tmp_path, names, hint):
-    source = write(tmp_path / "rows", [{"id": "d1"}, {"id": "d2"}])
-    words = ("submit", *names, "--bulk", source, "--endpoints", cluster.endpoints, "-o", "json")
-    result = run(*words, "--dry-run")  # A real run takes these lines, which then wait for the name to be defined.
-    assert (result.exit_code, json.loads(result.stdout)["valid"]) == (0, 2)
-    assert f"did you mean {hint}" in result.stderr
-    assert "only with --dry-run" in run(*words, "--check-names").stderr
-    result = run(*words, "--dry-run", "--check-names")
-    body = json.loads(result.stdout)
-    assert (result.exit_code, body["valid"], body["refused"]) == (2, 0, 2)
-    assert f"did you mean {hint}" in body["problems"][0]["message"]
 
 
 def test_a_dry_run_fails_if_it_cannot_check_the_names_on_request(tmp_path):
@@ -527,7 +513,7 @@ async def test_summary_counts_add_up_after_an_interrupt_with_the_most_commands_i
         for line in (1, 2):
             yield Row(line, Command(str(line), "ledger", "credit", "", b"{}"))
 
-    submission = BulkRun(Silent(), Summary(), Wait.DONE, 1, None, print)
+    submission = BulkRun(Silent(), Summary(), Wait.DONE, 1, None, print, prepare=lambda: asyncio.sleep(0), explain=None)
     task = asyncio.create_task(submission.run(rows()))
     await sent.wait()
     task.cancel()

@@ -8,7 +8,7 @@ import pytest
 
 from fencepost import Client, Command, Wait
 from fencepost.base.errors import NotFound
-from fencepost.cli.bulk.replays import OwnRepeats
+from fencepost.cli.replays import OwnRepeats
 from fencepost.jepsen.rigs.nodes import LocalCluster
 from fencepost.outbox.requests import Answer, AnswerStatus
 
@@ -84,6 +84,6 @@ async def test_a_single_command_with_a_generated_id_is_never_a_replay(flags, rep
     async with FakeNode() as node:
         node.once = [loses_the_outcome]
         code, body = await asyncio.to_thread(
-            run_json, "submit", "ledger", "credit", "{}", *flags, "--endpoints", node.address
+            run_json, "submit", "ledger", "credit", "--allow-undefined", "{}", *flags, "--endpoints", node.address
         )
     assert (code, body["replayed"], len(node.submissions)) == (0, replayed, 2)

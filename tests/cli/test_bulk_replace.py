@@ -9,7 +9,7 @@ import pytest
 from fencepost import Client, Command, Wait
 from fencepost.base.errors import OperationIdReused
 from fencepost.base.values import rounded
-from fencepost.cli.bulk.replays import Replacement, Sender
+from fencepost.cli.replays import Replacement, Sender
 from fencepost.outbox.state.codec import decode
 from fencepost.outbox.state.replacement import REPLACEMENTS_MAX
 from fencepost.server.drill import watching

@@ -107,6 +107,43 @@ def test_held_cluster_is_ready_but_not_healthy_and_grants_no_lease(tmp_path):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(("on_dead", "due"), [("block", ["free"]), ("continue", ["behind", "free"])])
+def test_preview_leaves_out_the_commands_that_a_dead_letter_blocks(tmp_path, on_dead, due):
+    with Cluster(tmp_path / "real", handlers=True, on_dead=on_dead) as real:
+        assert real.client.submit(Command("letter", "bank", "decline", "a")).state == "dead"
+        assert real.client.submit(Command("expired", "bank", "pay", "b", deadline_ns=1)).state == "dead"
+        held = restored(tmp_path / "held", real, handlers=True, on_dead=on_dead)
+    with held:
+        for name, lane in (("behind", "a"), ("free", "b")):
+            held.client.submit(Command(name, "bank", "pay", lane), wait=Wait.COMMITTED)
+        body = run_json("cluster", "release", "--dry-run", "--endpoints", held.endpoints)[1]
+    assert (body["due"], [each["id"] for each in body["commands"]]) == (len(due), due)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("target", [("ledger", "credit"), ("bank", "pay")])
+def test_cancelling_during_a_hold_reads_as_the_success_that_it_is(tmp_path, target):
+    with Cluster(tmp_path / "real", handlers=True) as real:
+        real.add("in-doubt", "doubtful")
+        real.call("resource.pause", name=target[0])
+        for name in ("a", "b1", "b2"):
+            real.client.submit(Command(name, *target), wait=Wait.COMMITTED)
+        held = restored(tmp_path / "held", real, handlers=True)
+    with held:
+        held.call("resource.resume", name=target[0])
+        for words in (["--prefix", "b", "--yes"], ["a"], ["doubtful"]):
+            result = cli(held, "command", "cancel", *words)
+            assert (result.exit_code, "error" in result.stdout.lower(), "warning:" in result.stderr) == (
+                0,
+                False,
+                False,
+            )
+            assert "the cancellation is recorded" in result.stdout
+            assert "only after the release" in result.stdout
+        assert "would start at once: 0" in cli(held, "cluster", "release", "--dry-run").stdout
+
+
+@pytest.mark.slow
 def test_release_lasts_but_a_later_restore_or_recovery_starts_afresh(tmp_path):
     with held_cluster(tmp_path) as held:
         path = held.nodes["n1"].directory.path

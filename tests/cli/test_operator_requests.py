@@ -24,7 +24,7 @@ def test_cancel_reports_whether_the_command_is_certain_not_to_run(cluster: Clust
     result = run("command", "cancel", "b", "--endpoints", cluster.endpoints)
     assert result.exit_code == 0
     assert "requested" in result.stdout
-    assert "may have been applied; fencepost command show b --history" in result.stderr
+    assert "may have been applied\nto see the outcome:  fencepost command show b --history" in result.stdout
 
 
 @pytest.mark.parametrize(

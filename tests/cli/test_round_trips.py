@@ -1,9 +1,6 @@
 """Values through every API of a real node, to a handler and back."""
 
 import asyncio
-import os
-import pty
-import shlex
 import uuid
 from dataclasses import dataclass
 from decimal import Decimal
@@ -19,8 +16,7 @@ from tests.embedded.support import counting
 from tests.server.elections import patient_leaders
 from tests.strategies import exact, json_texts
 
-from ..processes import run_process
-from .running import PROGRAM, environment, run
+from .running import environment, run
 
 __all__ = ["patient_leaders"]
 
@@ -94,35 +90,6 @@ def test_a_payload_stored_with_rounded_numbers_still_matches_its_resubmission(en
     assert cli(endpoint, "submit", "mirror", "echo", "--bulk", "-", "--payload-field", "v", input=line).exit_code == 0
     assert submit("old", "[1.11, 1e3, 98765432109876543.21]").exit_code == 6
     assert [submit("new", f"98765432109876543.{cents}").exit_code for cents in (21, 210, 22)] == [0, 0, 6]
-
-
-@pytest.mark.parametrize(
-    ("words", "name", "meant"),
-    [("miror echo --id -x", "-x", "mirror"), ("mirror eco --bulk -", "row", "echo")],
-)
-def test_a_misspelt_name_is_reported_with_a_cancel_command_that_works(endpoint, monkeypatch, words, name, meant):
-    monkeypatch.setattr("fencepost.cli.unknown_names._LOOKUP_S", 60)
-    result = cli(endpoint, "submit", *words.split(), "--wait", "committed", "-q", input='{"id": "row"}')
-    assert result.exit_code == 0
-    assert f"did you mean {meant!r}?" in result.stderr
-    confirm = ["--yes"] if "--bulk" in words else []
-    cancelled = cli(endpoint, *shlex.split(result.stderr.partition("to cancel: fencepost")[2]), *confirm)
-    assert cancelled.exit_code == 0, cancelled.stderr
-    assert exact(cli(endpoint, "command", "show", "-o", "json", "--", name).stdout)["state"] == "cancelled"
-
-
-@pytest.mark.parametrize(("answer", "code"), [("n", 2), ("y", 0)])
-def test_submit_at_a_terminal_asks_before_committing_an_unknown_resource_or_effect(endpoint, answer, code):
-    ours, theirs = pty.openpty()
-    words = ["--endpoints", endpoint, "submit", "mirror", "ehco", "--id", answer, "--wait", "committed"]
-    try:
-        os.write(ours, f"{answer}\n".encode())
-        done = run_process([*PROGRAM, *words], stdin=theirs, stderr=theirs, env=environment(), exits=None)
-    finally:
-        os.close(ours)
-        os.close(theirs)
-    assert done.returncode == code
-    assert (cli(endpoint, "command", "show", answer).exit_code == 0) == (answer == "y")
 
 
 def mirror(payload_type):

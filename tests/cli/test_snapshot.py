@@ -41,7 +41,17 @@ def contents(path: Path) -> bytes:
 
 def test_save_fetches_all_parts_from_the_leader(folder: Path, trio: Cluster) -> None:
     for _ in range(3):  # These commands keep their payloads in the state, so the snapshot is fetched in several parts.
-        run("submit", "ledger", "undefined", f'"{"x" * 500_000}"', "--wait", "committed", "--endpoints", trio.endpoints)
+        run(
+            "submit",
+            "ledger",
+            "undefined",
+            f'"{"x" * 500_000}"',
+            "--allow-undefined",
+            "--wait",
+            "committed",
+            "--endpoints",
+            trio.endpoints,
+        )
     last = trio.settle()
     code, body = run_json("snapshot", "save", "a.snapshot", "--endpoints", trio.endpoints)
     assert code == 0

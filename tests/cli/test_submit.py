@@ -137,21 +137,6 @@ def test_no_answer_is_an_unknown_outcome_and_suggests_a_next_step(cluster: Clust
     assert "fencepost command show op-9" in result.stderr
 
 
-@pytest.mark.slow
-def test_submit_reports_why_a_committed_command_is_still_waiting(cluster: Cluster, monkeypatch) -> None:
-    """A command with a misspelt effect is committed but cannot run. The submitter must be told the reason."""
-    monkeypatch.setattr("fencepost.cli.commands.outbox.submit.LOOKUP_TIMEOUT_S", 60)
-    submit = ("submit", "ledger", "credti", "--endpoints", cluster.endpoints, "--id", "misspelt")
-    index = run_json(*submit, "--wait", "committed")[1]["index"]
-    result = run(*submit, "--timeout", "300ms")
-    assert result.exit_code == 5
-    assert f"was committed at index {index} and was not answered in time; it waits: " in result.stderr
-    assert "'credti'" in result.stderr.partition("it waits: ")[2].splitlines()[0]
-    assert "whether anything was committed" not in result.stderr
-    error = error_of(run(*submit, "--timeout", "300ms", "-o", "json"))
-    assert (error["code"], error["outcome"], error["committed"]) == ("OUTCOME_UNKNOWN", "unknown", "yes")
-
-
 def test_an_empty_id_is_refused(cluster: Cluster) -> None:
     result = run("submit", "ledger", "credit", "--id", "", "--endpoints", cluster.endpoints)
     assert (result.exit_code, cluster.ids()) == (2, [])

@@ -152,7 +152,7 @@ async def test_the_backup_of_an_embedded_state_machine_keeps_state_and_ids(tmp_p
     await run("snapshot restore online second --node n1")
     async with node("second"):
         for name in "bc":  # Writing the second command also stores the commit index that covers the first.
-            await run(f"submit later effect --id {name} --wait committed --endpoints {client}")
+            await run(f"submit later effect --allow-undefined --id {name} --wait committed --endpoints {client}")
     assert "later" in (await run("log tail --data-dir second")).stdout
     await run("snapshot save offline --data-dir second")
     assert "commands of later" in (await run("snapshot inspect offline")).stdout

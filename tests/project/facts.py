@@ -274,6 +274,8 @@ LIMITS = {
         ("api.many:IDS_MAX", "Ids in one `command.cancel_many` or its like", "COMMAND_INVALID"),
         ("api.many:RANGES_MAX", "Ranges in one `command.begin_cancel`", "COMMAND_INVALID"),
         ("api.many:SELECTIONS_MAX", "Selections that are being cancelled", "BUSY"),
+        ("api.handlers.cancellations:REMEMBERED_MAX", "Ids in `command.cancellations`", "The oldest are left out"),
+        ("cli.bulk.watch:SINGLES_MAX", "Rows of a bulk run that are cancelled one by one", "The run stops"),
     ],
     "Backlogs": [
         ("outbox.state.backlog_limits:Limits.commands", "Default `max_pending`", "BUSY; rows wait"),

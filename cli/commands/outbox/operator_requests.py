@@ -8,15 +8,17 @@ from typing import Any
 import click
 
 from ....api.commands import (
+    CancelCommand,
     CommandDetail,
     CommandRequest,
+    Decision,
     DismissContradiction,
     GetCommand,
     RedriveCommand,
 )
-from ....api.many import REQUEST_KEPT, CancelMany, DiscardMany, ManyRequest, RedriveMany, ResolveMany, RetryMany
+from ....api.many import CancelMany, DiscardMany, ManyRequest, RedriveMany, ResolveMany, RetryMany
 from ....api.method import to_wire
-from ....api.status import GetStatus
+from ....api.status import GetStatus, Status
 from ....base import values
 from ....base.errors import CommandInvalid, OutcomeUnknown, WrongState
 from ....client.api import Client
@@ -211,7 +213,7 @@ def _run(
         status = session.ask(GetStatus())
         limit = filters.pop("limit")
         query = query_of(states, brief=not dry_run, **filters)
-        rows = session.run(lambda client: _all_rows(Listing(client, query, limit)))
+        rows: list[Any] = session.run(lambda client: Listing(client, query, limit).all_rows())
         if query.after_index:  # The listing has moved it to the next page.
             session.render.notice(f"more may match: --after-index {query.after_index}")
         if among is not None:
@@ -243,14 +245,7 @@ def _run(
         return
     if rows and not yes:
         confirm(f"{verb.capitalize()} {_describe(rows)}")
-    _send_many(session, verb, RequestBatch(request, rows, status))
-
-
-async def _all_rows(listing: Listing) -> list[Any]:
-    rows: list[Row] = []
-    while page := await listing.next_rows():
-        rows += page
-    return rows
+    _send_many(session, verb, RequestBatch(request, rows, status), status)
 
 
 def _has_open_result(command: CommandDetail) -> bool:
@@ -272,22 +267,38 @@ def _send_one(session: Session, request: CommandRequest) -> None:
     show = values.suggested("command show", request.id, "--history")
     if isinstance(request, RedriveCommand):
         request.unless_cancelled = False  # Naming the command overrides a request to cancel it.
+    status = session.ask(GetStatus()) if isinstance(request, CancelCommand) else None
     try:
         body = session.ask(request)
     except WrongState as error:
-        if REQUEST_KEPT in error.message:
+        if not (status and (found := session.ask(GetCommand(request.id))).cancel_asked_ns):
+            raise
+        if found.state != "in-doubt":
             error.message += "; only the request is committed"
             error.add_note(PARTLY_COMMITTED)
-        raise
+            raise
+        # A restore leaves many commands in doubt. The request keeps this one from running, which is all that it can do.
+        body = Decision(found.id, "requested", False, found.state, found.attempt, found.error)
     except OutcomeUnknown as error:
         error.next_step = show
         raise
-    session.render.show("CommandDecision", body, _COLUMNS)
-    if not body.definite:
-        session.render.warning(f"an attempt is running or may have been applied; {show}")
+    footer = [_requested(status), f"to see the outcome:  {show}"] if status and not body.definite else []
+    session.render.show("CommandDecision", body, _columns(session, bool(status)), footer=footer)
 
 
-def _send_many(session: Session, verb: str, batch: RequestBatch) -> None:
+def _columns(session: Session, are_cancelled: bool) -> Sequence[str]:
+    """A cancelled command keeps the operator's note as its error, which a person would read as a failed request."""
+    return _COLUMNS[:-1] if are_cancelled and session.render.format == "table" else _COLUMNS
+
+
+def _requested(status: Status) -> str:
+    doubt = "an attempt is running or may have been applied"
+    if status.is_held:
+        doubt = "the old cluster may have executed it, and the resource is asked about that only after the release"
+    return f"the cancellation is recorded, and no attempt of a 'requested' command starts any more; {doubt}"
+
+
+def _send_many(session: Session, verb: str, batch: RequestBatch, status: Status) -> None:
     async def run(client: Client) -> None:
         async with in_background(_show_progress(session.render, batch)):
             await batch.run(client)
@@ -299,17 +310,16 @@ def _send_many(session: Session, verb: str, batch: RequestBatch) -> None:
         counts = Counter(item["did"] for item in items)
         summary = f"{len(items):,} matched: {_tally(counts)}" if items else "no command matches"
         body = {"action": verb, "dry_run": False, "matched": len(items), "counts": dict(counts), "items": items}
-        session.render.show("CommandDecisionList", body, _COLUMNS, rows="items", footer=[summary])
+        columns = _columns(session, verb == "cancel" and not batch.errors)
+        footer = [summary, _requested(status)] if counts["requested"] and not batch.cluster_goes_on else [summary]
+        session.render.show("CommandDecisionList", body, columns, rows="items", footer=footer)
         if batch.cluster_goes_on:
             session.render.warning("the cluster goes on to cancel the 'requested' commands, and starts none of them")
-    if counts["requested"]:
-        session.render.warning("'requested' is not definite: an attempt is running or may have been applied")
     if batch.errors:
         error = next((each for each in batch.errors if isinstance(each, OutcomeUnknown)), batch.errors[0])
         done = len(items) - counts["refused"] - counts["skipped"] - counts["unknown"]
-        done += sum(REQUEST_KEPT in each.message for each in batch.errors)
         error.message = f"{done:,} of {len(items):,} requests are known to be committed; {error.message}"
-        if done:
+        if done or (verb == "cancel" and not batch.stopped):  # The log has the selection, even if it came too late.
             error.add_note(PARTLY_COMMITTED)
         raise error
 

@@ -40,7 +40,8 @@ class RequestBatch:
         self._rows = rows
         self._incarnation = status.incarnation
         self._refused_lanes: set[tuple[str, str | None]] = set()
-        self._stopped = False
+        self.stopped = False
+        """Whether an error has left some of the requests unsent."""
 
     async def run(self, client: Client) -> None:
         rows, is_cancel = self._rows, isinstance(self._request, CancelMany)
@@ -51,13 +52,13 @@ class RequestBatch:
             for is_scheduled in (False, True):
                 left = deque(row for row in rows if bool(row.not_before_ns) is is_scheduled)
                 await asyncio.gather(*(self._send_all(client, left) for _ in range(CANCELS_AT_ONCE)))
-            self.cluster_goes_on &= self._stopped
+            self.cluster_goes_on &= self.stopped
         else:
             await self._send_all(client, deque(rows))
 
     async def _send_all(self, client: Client, left: deque[Row]) -> None:
         size = IDS_MAX
-        while left and not self._stopped:
+        while left and not self.stopped:
             page = [left.popleft() for _ in range(min(size, len(left)))]
             # The later commands of a lane must not overtake one whose redrive was refused.
             page = [row for row in page if (row.resource, row.lane) not in self._refused_lanes]
@@ -117,9 +118,9 @@ class RequestBatch:
             answer.update(did="refused", definite=True)
         if row.lane and isinstance(self._request, RedriveMany):
             self._refused_lanes.add((row.resource, row.lane))
-        if not (stops and self._stopped and error is self.errors[0]):
+        if not (stops and self.stopped and error is self.errors[0]):
             self.errors.insert(0 if stops else len(self.errors), error)
-        self._stopped |= stops
+        self.stopped |= stops
 
     def _update(self, rows: Sequence[Row], fields: dict[str, Any]) -> None:
         for row in rows:

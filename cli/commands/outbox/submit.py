@@ -2,11 +2,11 @@
 
 import asyncio
 import time
+from collections.abc import Callable
 from typing import Any
 
 import click
 
-from ....api.commands import GetCommand
 from ....base.errors import CommandFailed, FencepostError, OutcomeUnknown
 from ....base.operation_ids import new_operation_id
 from ....base.values import encode, json_or_text, suggested
@@ -18,25 +18,23 @@ from ...app import CLIENT_TIMEOUT_S, PATH, Session, UsageProblem, run_async, sub
 from ...input_files import read_payload, stdin_has_input
 from ...metadata import environment_trace, metadata_option
 from ...output import Unfinished
-from ...payload import ReplayingRounded, parse_json, time_option
+from ...payload import parse_json, time_option
+from ...replays import Sender
 from ...scheduled import not_due, schedule_text, scheduled_beyond
 from ...spaces import outer_space_warning
-from ...unknown_names import confirm_at_terminal, warning_if_unknown
+from ...unknown_names import require_defined
+from ...waiting import explained
 from ..completers import effect_names, resource_names
 from .bulk_options import FILE_OPTIONS, cancel_command, file_options, is_given
 
-LOOKUP_TIMEOUT_S = 1.0
-"""How long to spend, after --timeout has expired, on looking up the state of a command that got no answer."""
-
-_BULK_ONLY = (
-    *FILE_OPTIONS,
-    *("dry_run", "window", "resume_file", "stop_on_error", "allow_missing_fields", "results", "replace"),
-)
+_BULK_ONLY = (*FILE_OPTIONS, "window", "resume_file", "stop_on_error", "allow_missing_fields", "results")
 
 HELP = """Submit a command for EFFECT of RESOURCE. The payload is JSON, "-" for stdin or "@FILE"; default {}.
 
 The operation id is printed to stderr before anything is sent. Submitting again with the same id and payload is
 always safe: it joins the running command or answers with the stored result (replayed).
+
+A resource or effect that the leader does not define is refused, unless you pass --allow-undefined.
 
 A command that is scheduled for after --timeout is not waited for. That is a success, unless you have given --wait done.
 
@@ -45,10 +43,11 @@ many commands: JSON lines, a JSON array of objects, or CSV or an Excel workbook 
 whole first, and nothing is sent if a value or a row could mean two things. Lines of one lane are executed in the order
 of the file, also over retries and failovers. Malformed lines are reported and counted as refused; the rest continue.
 The run stops if none of its commands finishes for 30s, or, if --timeout is set, if one line takes longer than that. It
-is safe to repeat.
+is safe to repeat. If someone cancels a selection of its rows, it stops, cancels the others that it has sent, and exits
+with 8.
 
 Exit codes: 0 done or scheduled; 2 malformed; 3 no endpoint; 4 no leader; 5 outcome unknown; 6 id reused; 8 the command
-failed. A bulk run returns the first that applies: 5, 3 or 4, 6, 8, 2."""
+failed. Any other bulk run returns the first that applies: 5, 3 or 4, 6, 8, 2."""
 
 
 @subcommand(
@@ -87,12 +86,13 @@ failed. A bulk run returns the first that applies: 5, 3 or 4, 6, 8, 2."""
 @click.option("--results", type=PATH, metavar="FILE", help="Bulk: write each row with its id, state, result and error.")
 @click.option(
     "--replace", type=click.Choice(["failed", "cancelled"]), multiple=True,
-    help="Bulk: run a row under a new id if its command has ended so, certainly without effect. Repeatable.",
+    help="Run it under a new id if the id's command has ended so, certainly without effect. Repeatable.",
 )  # fmt: skip
 @click.option("--stop-on-error", is_flag=True, help="Bulk: stop at the first line that is refused or fails.")
 @click.option("--allow-missing-fields", is_flag=True, help="Bulk: submit CSV whose header lacks a field of the effect.")
-@click.option("--dry-run", is_flag=True, help="Bulk: have the leader check every line, and submit nothing.")
-@click.option("--check-names", is_flag=True, help="With --dry-run: fail if the resource or the effect is unknown.")
+@click.option("--dry-run", is_flag=True, help="Have the leader check the command or every line, and submit nothing.")
+@click.option("--check-names", is_flag=True, help="With --dry-run: fail if no leader answers.")
+@click.option("--allow-undefined", is_flag=True, help="The resource or effect will be deployed: let commands wait.")
 def submit(session: Session, resource: str, effect: str, payload: str, bulk: bool, **options: Any) -> int | None:
     ctx = click.get_current_context()
     wait = Wait[options["wait"].upper()]
@@ -111,12 +111,12 @@ def submit(session: Session, resource: str, effect: str, payload: str, bulk: boo
     if bulk:
         if payload != "-" and not payload.startswith("@"):
             raise UsageProblem("--bulk reads a file: give @FILE, or - for stdin; nothing was sent")
-        if not options["dry_run"]:
-            confirm_at_terminal(session, resource, effect)
         from ...bulk.submit import submit_bulk  # Imported late, so that submitting a single command starts quickly.
 
         options["cancel_command"] = cancel_command(resource, effect, payload, options)
         return submit_bulk(session, resource, effect, payload, wait, options)
+    if options["replace"] and options["operation_id"] is None:
+        raise UsageProblem("--replace needs the --id of the command that it replaces; nothing was sent")
     operation_id = new_operation_id() if options["operation_id"] is None else options["operation_id"]
     times = time_option("--not-before", options["not_before"]) or 0, time_option("--deadline", options["deadline"]) or 0
     if ctx.get_parameter_source("payload") is click.core.ParameterSource.DEFAULT and stdin_has_input():
@@ -130,31 +130,40 @@ def submit(session: Session, resource: str, effect: str, payload: str, bulk: boo
     for warning in filter(None, (outer_space_warning("id", operation_id), outer_space_warning("lane", command.lane))):
         session.render.warning(warning)
     command = with_trace(with_metadata(command, metadata_option(options["metadata"])), environment_trace())
-    confirm_at_terminal(session, resource, effect)
     return run_async(lambda: _submit_one(session, command, wait, options))
 
 
 async def _submit_one(session: Session, command: Command, wait: Wait, options: dict[str, Any]) -> None:
-    render = session.render
-    identity = command.operation_id
-    render.notice(f"operation id {identity}", kind="OperationId", id=identity)
-    cancel = suggested("command cancel", identity)
-    linger = wait is not Wait.DONE or bool(command.not_before_ns)
-    names = warning_if_unknown(session, command.resource, command.effect, cancel, linger=linger)
-    may_be_scheduled = bool(command.not_before_ns or options["operation_id"])
-    try:
-        async with session.client() as client, names:
-            try:
-                if wait is Wait.DONE and may_be_scheduled:
-                    answer, not_before_ns = await _until_done_or_scheduled(session, client, command)
-                else:
-                    answer, not_before_ns = await ReplayingRounded(client, render.warning).submit(command, wait=wait), 0
-            except OutcomeUnknown as error:
-                raise await _with_state(client, command, error) from error
-    except asyncio.CancelledError:
-        ask = suggested("command show", identity)
-        render.warning(f"interrupted: whether {identity} was committed is unknown; {ask}")
-        raise
+    render, deadline = session.render, session.deadline(CLIENT_TIMEOUT_S)
+
+    def left_s() -> float:
+        return max(deadline - time.monotonic(), 0.001)
+
+    async with session.client() as client:
+        if not (options["allow_undefined"] or options["dry_run"]):
+            await require_defined(
+                client, command.resource, command.effect, session.settings.timeout_s(CLIENT_TIMEOUT_S)
+            )
+        if options["replace"] or options["dry_run"]:
+            from ...bulk.single import foresee
+
+            command = await foresee(session, client, command, options)
+            if options["dry_run"]:
+                return
+        identity, sender = command.operation_id, Sender(client, render.warning)
+        render.notice(f"operation id {identity}", kind="OperationId", id=identity)
+        try:
+            if wait is Wait.DONE and (command.not_before_ns or options["operation_id"]):
+                answer, not_before_ns = await _until_done_or_scheduled(client, sender, command, left_s)
+            else:
+                answer, not_before_ns = await sender.submit(command, wait=wait, timeout_s=left_s()), 0
+        except OutcomeUnknown as error:
+            raise await explained(client, identity, error, advises=True) from None
+        except asyncio.CancelledError:
+            render.warning(
+                f"interrupted: whether {identity} was committed is unknown; {suggested('command show', identity)}"
+            )
+            raise
     if not_before_ns and options["wait_is_chosen"]:
         raise not_due(identity, not_before_ns)
     if options["operation_id"] is None:  # A generated id can be known only from this program's own earlier try.
@@ -172,20 +181,17 @@ async def _submit_one(session: Session, command: Command, wait: Wait, options: d
         )
 
 
-async def _until_done_or_scheduled(session: Session, client: Client, command: Command) -> tuple[Answer, int]:
+async def _until_done_or_scheduled(
+    client: Client, sender: Sender, command: Command, left_s: Callable[[], float]
+) -> tuple[Answer, int]:
     """The last answer, and the command's not-before time if that is after the timeout, or else 0."""
-    submitter, deadline = ReplayingRounded(client, session.render.warning), session.deadline(CLIENT_TIMEOUT_S)
-
-    def left_s() -> float:
-        return max(deadline - time.monotonic(), 0.001)
-
-    committed = await submitter.submit(command, wait=Wait.COMMITTED)
+    committed = await sender.submit(command, wait=Wait.COMMITTED, timeout_s=left_s())
     if committed.state in TERMINAL:
         return committed, 0
     if not_before_ns := await scheduled_beyond(client, command, committed, left_s()):
         return committed, not_before_ns
     try:
-        done = await submitter.submit(command, wait=Wait.DONE, timeout_s=left_s())
+        done = await sender.submit(command, wait=Wait.DONE, timeout_s=left_s())
     except FencepostError as error:
         # An error such as NO_LEADER describes only the second request, and would say that nothing was committed.
         why = error.message if isinstance(error, OutcomeUnknown) else f"waiting for it ended with {error.code}"
@@ -194,21 +200,6 @@ async def _until_done_or_scheduled(session: Session, client: Client, command: Co
             tried=error.tried, next_step=suggested("command show", command.operation_id),
         ) from error  # fmt: skip
     return done._replace(replayed=committed.replayed or done._was_known_to_resource), 0
-
-
-async def _with_state(client: Client, command: Command, error: OutcomeUnknown) -> OutcomeUnknown:
-    """Return ``error``, with the command's current state added if the leader knows the command."""
-    identity = command.operation_id
-    try:
-        found = await client.ask(GetCommand(identity), timeout_s=LOOKUP_TIMEOUT_S)
-    except FencepostError:
-        return error
-    state = f"it is {found.state}: {found.explanation}".removesuffix(": ")
-    why = f"it waits: {found.waiting_reason}" if found.waiting_reason else state
-    return Unfinished(
-        f"operation {identity} was committed at index {found.index} and was not answered in time; {why}",
-        tried=error.tried, next_step=error.next_step,
-    )  # fmt: skip
 
 
 def describe(command: Command, answer: Answer, wait: Wait) -> dict[str, Any]:

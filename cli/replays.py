@@ -1,9 +1,12 @@
-"""Sends a run's commands, and distinguishes its own resends, as after a failover, from replays of earlier runs."""
+"""Sends commands, and distinguishes a bulk run's own resends, as after a failover, from replays of earlier runs."""
 
-from ...client.api import submit_replacement
-from ...outbox.requests import Answer, Wait
-from ...outbox.state.codec import Command, CommandWithMetadata, Replace, encode
-from ..payload import ReplayingRounded
+from collections.abc import Callable
+
+from ..base.errors import OperationIdReused
+from ..base.values import rounded
+from ..client.api import Client, submit_replacement
+from ..outbox.requests import Answer, Wait
+from ..outbox.state.codec import Command, CommandWithMetadata, Replace, encode
 
 
 class Replacement(CommandWithMetadata):
@@ -18,11 +21,35 @@ class Replacement(CommandWithMetadata):
         return made
 
 
-class Sender(ReplayingRounded):
+class Sender:
+    """Submits commands, and retries with rounded numbers if the cluster says that the id has another payload.
+
+    Earlier versions rounded long decimals before storing a payload, so an exact resubmission looks like a different
+    command. The log does not show whether a stored number was really rounded, so each such match prints a warning.
+    """
+
+    def __init__(self, client: Client, warn: Callable[[str], None]) -> None:
+        self._client = client
+        self._warn = warn
+        self._warned: set[str] = set()
+
     async def submit(self, command: Command, *, wait: Wait, timeout_s: float | None = None) -> Answer:
         if type(command) is Replacement:
-            return await submit_replacement(self._client, command, command.entry, wait)
-        return await super().submit(command, wait=wait, timeout_s=timeout_s)
+            return await submit_replacement(self._client, command, command.entry, wait, timeout_s)
+        try:
+            return await self._client.submit(command, wait=wait, timeout_s=timeout_s)
+        except OperationIdReused:
+            earlier = command._replace(payload=rounded(command.payload))
+            if earlier == command:
+                raise
+        answer = await self._client.submit(earlier, wait=wait, timeout_s=timeout_s)
+        if command.operation_id not in self._warned:  # A command may be submitted again, to wait for its outcome.
+            self._warned.add(command.operation_id)
+            self._warn(
+                f"{command.operation_id} is stored with its long decimals rounded, as earlier versions did; "
+                "this answer is for the rounded values"
+            )
+        return answer
 
 
 class OwnRepeats:
