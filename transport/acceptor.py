@@ -13,6 +13,7 @@ from typing import Any
 
 from ..base.errors import Busy, ConfigurationError, FencepostError, Outcome
 from ..base.forks import withhold
+from ..base.principal import Unauthenticated
 from .address import Resolver, ThreadResolver, describe_failure, format_address, parse_address
 from .descriptors import ceiling, open_files_limit
 from .door import DEFAULT_DOOR, Door, port_name
@@ -77,11 +78,11 @@ class Acceptor:
         """The numeric hosts of the bound sockets."""
         return [each.getsockname()[0] for each in self.sockets]
 
-    def admits_anonymous(self, transport: asyncio.BaseTransport) -> bool:
-        """Whether the caller on this connection needs no credential."""
-        if self._simulated is not None:  # No other process can reach a simulated port.
-            return not self.door.asks_everyone
-        return self.door.admits(transport.get_extra_info("peername"), transport.get_extra_info("sockname"))
+    def refusal_of(self, transport: asyncio.BaseTransport) -> Unauthenticated | None:
+        """Why the caller on this connection needs a credential, or None if it needs none."""
+        if self._simulated is not None and not self.door.asks_everyone:  # No other process can reach a simulated port.
+            return None
+        return self.door.refusal(transport.get_extra_info("peername"), transport.get_extra_info("sockname"))
 
     async def start(self) -> None:
         """Accept connections. Binds first if necessary, and raises what :meth:`bind` raises."""

@@ -12,7 +12,7 @@ from ..base.principal import ANONYMOUS, Certificate, Principal, Unauthenticated
 from ..base.values import encodable
 from ..outbox.requests import COMMIT_NOTICE, Answer, AnswerStatus, ProposeRequest, RequestHandler, SubmitRequest
 from .address import Resolver, dialable
-from .door import DEFAULT_DOOR, MAKE_A_TOKEN, Door
+from .door import DEFAULT_DOOR, Door
 from .server import AcceptedConnection, Port
 from .tls.node import NodeTls
 from .wire.codec import FrameType, Hello, encode_answers, encode_reply, encode_reply_error
@@ -112,7 +112,7 @@ class ClientConnection(AcceptedConnection):
                 "a client certificate or a token is required", next_step="add --cert and --key, or --token-file"
             )
         if caller == ANONYMOUS and not self.is_local:
-            self.require_own_user(f"{MAKE_A_TOKEN}; then add --token-file")
+            self.require_own_user()
         if gate is not None:
             self._handler = gate.handler(caller, self.remote_address())
             self._unwatch = gate.watch(caller, lambda: self.finish("its credential was revoked"))

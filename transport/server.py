@@ -6,11 +6,11 @@ from collections.abc import Callable
 from typing import Any
 
 from ..base.errors import Busy, FencepostError, FrameInvalid, TlsFailed
-from ..base.principal import Certificate, Unauthenticated
+from ..base.principal import Certificate
 from .acceptor import Acceptor
 from .address import Resolver
 from .connection import FramedConnection
-from .door import STRANGER, Door
+from .door import Door
 from .tls.layer import HANDSHAKE_RECORD
 from .tls.node import NodeTls
 from .tls.server import ServerLayer
@@ -90,11 +90,11 @@ class AcceptedConnection(FramedConnection):
             self.allow_full_frames()
             self.write(encode_welcome(welcome))
 
-    def require_own_user(self, next_step: str) -> None:
+    def require_own_user(self) -> None:
         """Raise :class:`Unauthenticated` unless this caller needs no credential."""
         assert self._transport is not None
-        if not self._entrance.admits_anonymous(self._transport):
-            raise Unauthenticated(STRANGER, next_step=next_step)
+        if refusal := self._entrance.refusal_of(self._transport):
+            raise refusal
 
     def hand_over(self, successor: AcceptedConnection, hello: Hello) -> None:
         """Leave the socket, and the answer to ``hello``, to a connection that belongs to another port."""

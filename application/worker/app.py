@@ -17,7 +17,7 @@ from ...resources.service.protocol import CALL_BYTES_MAX
 from ...server.process.accepted_secrets import MAKE_A_SECRET, AcceptedSecrets
 from ...transport.http.messages import HttpAnswer
 from ..outbox import Outbox
-from .calls import CallHandler
+from .calls import REFUSAL, CallHandler
 
 if TYPE_CHECKING:
     from starlette.types import ASGIApp, Receive, Scope, Send
@@ -66,9 +66,7 @@ class Worker:
 
     def asgi(self) -> ASGIApp:
         """An app to serve, or to mount in FastAPI or Starlette. Async handlers run on the server's event loop."""
-        return self._asgi(lambda scope: False)
 
-    def _asgi(self, is_stranger: Callable[[Scope], bool]) -> ASGIApp:
         async def app(scope: Scope, receive: Receive, send: Send) -> None:
             if scope["type"] != "http":
                 return
@@ -84,7 +82,8 @@ class Worker:
             def header(name: str) -> str:
                 return str(headers.get(name.lower().encode(), b""), "latin-1")
 
-            answer = await self._calls.get().answer(scope["method"], header, bytes(body), is_stranger(scope))
+            refusal = scope.get("state", {}).get(REFUSAL)
+            answer = await self._calls.get().answer(scope["method"], header, bytes(body), refusal)
             await answer(scope, receive, send)
 
         return app

@@ -21,12 +21,13 @@ from ...resources.python.runner import HandlerRunner, Leader
 from ...resources.service import protocol
 from ...resources.service.protocol import Command, EffectDescription, Reply, Verdict, WorkerCall, WorkerClock
 from ...server.process.accepted_secrets import AcceptedSecrets
-from ...transport.door import STRANGER
 from ...transport.http.messages import HttpAnswer
 from ..database.runner import DatabaseRunner
 from ..outbox import Outbox
 from .commands import Job, execute_all, explained, rejection_of
 
+REFUSAL = "fencepost.refusal"
+"""The key in a request's ASGI state under which ``fencepost worker`` says why this caller needs a secret."""
 _CALLS = msgspec.json.Decoder(WorkerCall)
 _FINDINGS = {found: outcome for outcome, found in protocol.FINDINGS.items()}
 _WEAKEST_FIRST = (Guarantee.NAKED, Guarantee.KEYED, Guarantee.FENCED)
@@ -56,7 +57,7 @@ class CallHandler:
             self._runners.popitem()[1].stop()
 
     async def answer(
-        self, method: str, header: Callable[[str], str], body: bytes, is_stranger: bool = False
+        self, method: str, header: Callable[[str], str], body: bytes, refusal: FencepostError | None = None
     ) -> HttpAnswer:
         """Answer one HTTP request. ``header(name)`` returns the value of a request header, or an empty string."""
         if method in ("GET", "HEAD"):  # This is a load balancer's health check.
@@ -66,7 +67,7 @@ class CallHandler:
             return HttpAnswer(503 if hung else 200, msgspec.json.encode(health) if method == "GET" else b"")
         status, received = 200, time.time()
         try:
-            reply = await self._reply(self._accepted(method, header, body, is_stranger))
+            reply = await self._reply(self._accepted(method, header, body, refusal))
         except _Refused as error:
             _LOG.warning("call_refused", status=error.status, error=error)
             status, reply = error.status, Reply(outcome="not_attempted", error=f"the worker refuses the call: {error}")
@@ -81,7 +82,9 @@ class CallHandler:
         reply.clock = WorkerClock(self._clock_name, received, time.time())
         return HttpAnswer(status, msgspec.json.encode(reply))
 
-    def _accepted(self, method: str, header: Callable[[str], str], body: bytes, is_stranger: bool) -> WorkerCall:
+    def _accepted(
+        self, method: str, header: Callable[[str], str], body: bytes, refusal: FencepostError | None
+    ) -> WorkerCall:
         if method != "POST":
             raise _Refused(405, "it is not a POST")
         if len(body) > protocol.CALL_BYTES_MAX:
@@ -89,8 +92,8 @@ class CallHandler:
         if secrets := self._secrets.current():
             if not protocol.is_signed(secrets, body, header(protocol.SIGNATURE_HEADER)):
                 raise _Refused(401, "it is not signed with one of the worker's secrets")
-        elif is_stranger:
-            raise _Refused(401, f"{STRANGER}; give the worker and its resource a secret")
+        elif refusal:
+            raise _Refused(401, explained(refusal))
         elif header("Origin"):
             # Any web page can make a browser send a request to a loopback address.
             raise _Refused(403, "it comes from a browser")

@@ -23,6 +23,7 @@ from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol
 
 from ...resources.common.http.pool import IDLE_S
 from ...transport.door import Door
+from .calls import REFUSAL
 
 if TYPE_CHECKING:
     from starlette.types import ASGIApp, Message, Receive, Scope, Send
@@ -55,22 +56,17 @@ def _ignore_new_connections(listening: socket.socket) -> None:
             listening.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_FILTER, struct.pack("HP", len(_DROP_SYN), address))
 
 
-def is_stranger(scope: Scope) -> bool:
-    """Whether the caller of a :class:`WorkerServer` needs a secret."""
-    return not scope["state"]["admitted"]
-
-
 class WorkerServer(uvicorn.Server):
     def __init__(self, app: ASGIApp, door: Door) -> None:
         class Connection(HttpToolsProtocol):
             """Asks the door once for each connection. uvicorn copies the answer into each request's scope."""
 
             def __init__(self, *, app_state: object, **options: Any) -> None:
-                self._verdict: dict[str, bool] = {}
+                self._verdict: dict[str, object] = {}
                 super().__init__(app_state=self._verdict, **options)
 
             def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]  # It is a stream.
-                self._verdict["admitted"] = door.admits(*map(transport.get_extra_info, ("peername", "sockname")))
+                self._verdict[REFUSAL] = door.refusal(*map(transport.get_extra_info, ("peername", "sockname")))
                 super().connection_made(transport)
 
         async def closing_when_stopped(scope: Scope, receive: Receive, send: Send) -> None:

@@ -19,7 +19,7 @@ from ...transport.door import Door, port_name
 from ..outbox import Outbox
 from ..web_servers import load_django_urls
 from .app import FILE_VARIABLE, HOW_TO_SET, Worker
-from .server import WorkerServer, is_stranger
+from .server import WorkerServer
 
 CONNECTIONS_EXPECTED = 2048
 
@@ -56,7 +56,8 @@ def load_outbox(target: str, *, needs_handlers: bool = True) -> Outbox:
 def _listen(outbox: Outbox, listen: str, insecure: bool) -> tuple[Worker, Door, socket.socket]:
     worker = Worker(outbox, allow_unsigned=True)
     remedy = f"{HOW_TO_SET}; or, on a network that you trust, pass --insecure"
-    door = Door(asks_everyone=worker._has_secret, insecure=insecure, remedy=remedy)
+    for_strangers = "give the worker and its resource a secret"
+    door = Door(asks_everyone=worker._has_secret, insecure=insecure, remedy=remedy, for_strangers=for_strangers)
     host, _, port = listen.rpartition(":")
     try:
         family, _, _, _, address = socket.getaddrinfo(host.strip("[]"), int(port), type=socket.SOCK_STREAM)[0]
@@ -74,7 +75,7 @@ async def run_worker(outbox: Outbox, listen: str, start_wait_s: float | None, *,
     worker, door, listening = await Patience(start_wait_s).retry(begin, secrets_of=secret_file)
     withhold(listening)
     listening.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # Accepted sockets inherit the option.
-    server = WorkerServer(worker._asgi(is_stranger), door)
+    server = WorkerServer(worker.asgi(), door)
 
     def stop(number: int) -> None:
         if server.should_exit:

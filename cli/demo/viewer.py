@@ -84,7 +84,7 @@ class Viewer:
                     return
 
         # To the nodes, every relayed caller would be the demo's own user.
-        if not DEFAULT_DOOR.admits(writer.get_extra_info("peername"), writer.get_extra_info("sockname")):
+        if DEFAULT_DOOR.refusal(writer.get_extra_info("peername"), writer.get_extra_info("sockname")):
             writer.close()
             return
         self._visited.set()

@@ -5,6 +5,12 @@ from .settings import NodeConfiguration
 
 _TLS = "give the node TLS, for which `fencepost cert init` makes the certificates"
 _INSECURE = "on a network that you trust, set insecure = true in [node], NodeSettings or Node.single"
+_TOKEN = "have an operator run `fencepost token create NAME --role read --role submit`"
+_FOR_STRANGERS = {
+    "peer": "run all nodes of this machine as one user, or give them TLS",
+    "client": f"{_TOKEN}; then add --token-file",
+    "http": f"{_TOKEN}; then send Authorization: Bearer TOKEN",
+}
 
 
 def door_of(configuration: NodeConfiguration, port: str) -> Door:
@@ -18,4 +24,5 @@ def door_of(configuration: NodeConfiguration, port: str) -> Door:
         insecure=node.insecure,
         admits_root=port == "client",
         remedy=f"{remedy}; or, {_INSECURE}",
+        for_strangers=_FOR_STRANGERS[port],
     )

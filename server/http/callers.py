@@ -1,16 +1,17 @@
 """Identifies callers, and rejects strangers and other sites' pages. The access gate checks rights."""
 
+from typing import cast
+
 from starlette.types import Scope
 
 from ...base.principal import TOKEN_PREFIX, Unauthenticated
-from ...transport.door import MAKE_A_TOKEN, STRANGER, is_loopback_host
+from ...transport.door import is_loopback_host
 from ...transport.http.browsers import require_own_host, require_same_origin
 from ...transport.http.messages import CONNECTION
 from ..config.doors import door_of
 from .backend import Backend, Session
 
 _PROXY_HEADERS = frozenset({b"forwarded", b"x-forwarded-for", b"x-real-ip"})
-_SEND_A_TOKEN = f"{MAKE_A_TOKEN}; then send Authorization: Bearer TOKEN"
 
 
 class Callers:
@@ -62,19 +63,19 @@ class Callers:
             return
         door, client, server = self._door, scope.get("client"), scope.get("server")
         if door.asks_everyone:
-            raise Unauthenticated("this cluster requires a credential", next_step=_SEND_A_TOKEN)
-        if not door.insecure and self._is_stranger(scope, headers):
-            raise Unauthenticated(STRANGER, next_step=_SEND_A_TOKEN)
+            raise Unauthenticated("this cluster requires a credential", next_step=door.for_strangers)
+        if not door.insecure and (refusal := self._refusal(scope, headers)):
+            raise refusal.with_traceback(None)
         if any(end and is_loopback_host(end[0]) for end in (client, server)):
             require_own_host(headers, self._listen)
 
-    def _is_stranger(self, scope: Scope, headers: dict[bytes, bytes]) -> bool:
+    def _refusal(self, scope: Scope, headers: dict[bytes, bytes]) -> Unauthenticated | None:
         # A proxy run by the node's user looks like that user, so a request with a proxy's header is a stranger's.
         if not _PROXY_HEADERS.isdisjoint(headers):
-            return True
+            return self._door.stranger()
         if CONNECTION in scope:
-            return bool(scope[CONNECTION].needs_credential)
+            return cast("Unauthenticated | None", scope[CONNECTION].refusal)
         client, server = scope.get("client"), scope.get("server")
         if client and server and server[1] is None:  # No socket is involved: a test calls the application directly.
-            return not is_loopback_host(client[0])
-        return not self._door.admits(client, server)
+            return None if is_loopback_host(client[0]) else self._door.stranger()
+        return self._door.refusal(client, server)

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING
 from ...base.errors import FencepostError
 from ...base.principal import Unauthenticated
 from ...resources.http.proxied import SECRET_HEADER
-from ...transport.door import STRANGER
 from ...transport.http.browsers import require_own_host, require_same_origin
 from ...transport.http.messages import CONNECTION, problem_of
 from ..process.accepted_secrets import AcceptedSecrets
@@ -27,8 +26,8 @@ def guarded(app: ASGIApp, settings: ProxySettings, secrets: AcceptedSecrets) -> 
             given = headers.get(_HEADER, b"").strip()
             if not any(hmac.compare_digest(each.encode(errors="surrogateescape"), given) for each in accepted):
                 raise Unauthenticated(f"the proxy needs its secret in {SECRET_HEADER}")
-        elif scope[CONNECTION].needs_credential:
-            raise Unauthenticated(STRANGER, next_step=settings.door.remedy)
+        elif refusal := scope[CONNECTION].refusal:
+            raise refusal.with_traceback(None)
         elif not settings.insecure:
             require_same_origin(headers)
             require_own_host(headers, settings.listen)

@@ -12,6 +12,7 @@ from fencepost.transport.wire.codec import Hello, encode_hello
 from fencepost.transport.wire.handshake import CLIENT_VERSION, PEER_VERSION
 
 from ..own_network import in_own_network
+from ..sandbox import WITHOUT_NETLINK
 from ..waiting import eventually_async
 from .machines import ADDRESSES, HOSTS, OPERATOR, Machines
 from .releases import as_previous, install
@@ -106,7 +107,8 @@ def verdict(reply):
 
 
 @pytest.mark.slow
-async def test_no_port_admits_another_machine_another_user_or_the_callers_of_nginx(request, tmp_path):
+@pytest.mark.parametrize("sandbox", [(), WITHOUT_NETLINK], ids=["plain", "without-netlink"])
+async def test_no_port_admits_another_machine_another_user_or_the_callers_of_nginx(request, tmp_path, sandbox):
     if not in_own_network(request, other_users=True):
         return
     own_user = [
@@ -180,7 +182,7 @@ async def test_no_port_admits_another_machine_another_user_or_the_callers_of_ngi
             (*fencepost, "proxy", "--config", "near.toml"),
             (*fencepost, "proxy", "--config", "far.toml"),
         ):
-            await site.start(None, *command)
+            await site.start(None, *sandbox, *command)
         nginx = await site.start(None, "nginx", "-p", str(tmp_path), "-e", "stderr", "-c", "nginx.conf")
         site.push_async_callback(nginx.wait)
         site.callback(nginx.terminate)  # A kill would leave its worker process behind.

@@ -78,7 +78,7 @@ class Port(Protocol):
     body_bytes_max: int
     allowance: float
 
-    def admits_anonymous(self, transport: asyncio.BaseTransport) -> bool: ...
+    def refusal_of(self, transport: asyncio.BaseTransport) -> HandshakeRefused | None: ...
 
     def entered(self, connection: HttpConnection) -> None: ...
 
@@ -126,8 +126,9 @@ class HttpConnection(asyncio.Protocol):
         return self.trusted and self.port.public
 
     @cached_property
-    def needs_credential(self) -> bool:
-        return not self.port.admits_anonymous(self.socket)
+    def refusal(self) -> HandshakeRefused | None:
+        """Why this caller needs a credential. Raise it without its traceback, which would grow with each request."""
+        return self.port.refusal_of(self.socket)
 
     def trust(self) -> None:
         """Record that the caller is authorized, so that this request and the next are not throttled."""

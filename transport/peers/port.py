@@ -65,7 +65,7 @@ class PeerConnection(AcceptedConnection):
             check_is_peer(self._owner.node, hello, names_host=is_known)
             tls.check_node(self.certificate, hello.node_id)
         else:
-            self.require_own_user("run all nodes of this machine as one user, or give them TLS")
+            self.require_own_user()
         self._owner.greeted(hello)
 
     def _greet(self, hello: Hello) -> None:
