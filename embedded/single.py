@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import sys
 import threading
 import uuid
 from collections.abc import Callable
@@ -118,8 +119,13 @@ class SingleNode:
 
         The parent process of a server or reloader leaves the node to its children, and logs ``node_start_deferred``.
         A command such as ``migrate`` starts no node while it loads the application, and logs ``node_start_skipped``.
+        So does a process of a pool.
         """
-        web_servers.start_where_served(web_servers.Start(self._data_dir, self._start_here, self.stop, self._is_active))
+        return self._start(caller=sys._getframemodulename(1) or "")
+
+    def _start(self, caller: str | None) -> Self:
+        start = web_servers.Start(self._data_dir, self._start_here, self.stop, self._is_active)
+        web_servers.start_where_served(start, caller)
         return self
 
     def _is_active(self) -> bool:
@@ -139,7 +145,8 @@ class SingleNode:
         """Finish the running effects and leave the node to another process. Safe to call twice, and after a fork."""
         self._leave().result()
 
-    __enter__ = start
+    def __enter__(self) -> Self:
+        return self._start(caller=None)
 
     def __exit__(self, *exception: object) -> None:
         self.stop()
@@ -207,6 +214,10 @@ class SingleNode:
     def _is_wanted(self) -> bool:
         if not self._stopping.is_set() and web_servers.hands_over(self._data_dir):
             self._stopping.set()
+        if not self._stopping.is_set() and web_servers.is_orphan():
+            reason = "the parent of this process has ended, so a new release may need the node"
+            _LOG.warning("node_given_up", data_dir=str(self._data_dir), reason=reason, next_step="restart the program")
+            self._stopping.set()
         return not self._stopping.is_set()
 
     async def _run(self, node: Node[Any, Any], stopping: asyncio.Task[Any]) -> None:
@@ -249,6 +260,8 @@ class SingleNode:
 
     async def _take_over(self) -> None:
         """Start the node, unless another process has its directory."""
+        if web_servers.awaits_its_function():  # A fork server has no parent whose end it would notice.
+            return
         if os.path.exists(self._data_dir / IDENTITY):  # noqa: ASYNC240 - like the rest of the start
             self._founded = True
         elif self._founded:  # Refuse to found a new cluster, which would look healthy but lack the old commands.

@@ -1,14 +1,16 @@
 """Decides which process of a server runs ``Node.single(...).start()``, and when that node stops.
 
-Servers also import the application in processes that serve nothing. A node in a master would pass its locks and open
-databases on to each forked worker. One in the parent of a reloader would run old code for ever.
+The node may run in a program's own process, in a server's worker, and in a process that the application has started
+for it. Other processes import the application too. A node in a master would pass its locks and open databases on to
+each forked worker. One in the parent of a reloader, or in a pool, would run old code for ever.
 
 No server or framework is imported here unless it is already running. docs/decisions/servers.md lists what this package
 relies on in each of them.
 """
 
 from ...base.private_parts import require_parts
-from . import gunicorn, parents, uwsgi
+from . import children, gunicorn, parents, uwsgi
+from .children import awaits_its_function, is_orphan
 from .frameworks import is_loaded_for_a_tool, load_django_urls, loading_for_a_tool
 from .parents import hands_over, is_reloader_parent, offering_to_parent, spare_child
 from .start import Start, leave_to_children, log_skipped
@@ -16,7 +18,9 @@ from .stopping import outlast_hypercorn, stop_before_exit
 
 __all__ = [
     "Start",
+    "awaits_its_function",
     "hands_over",
+    "is_orphan",
     "is_reloader_parent",
     "load_django_urls",
     "loading_for_a_tool",
@@ -36,8 +40,11 @@ _SEEN_ON_THE_STACK = {
 """The modules whose frames show that this process is a server's parent, and the name that is read in each."""
 
 
-def start_where_served(start: Start) -> None:
-    """Run ``start`` now, in each worker that this process will fork, or not at all if it serves nothing."""
+def start_where_served(start: Start, caller: str | None) -> None:
+    """Run ``start`` now, in each worker that this process will fork, or not at all if it serves nothing.
+
+    ``caller`` is the module that calls ``start()``. It is None for a ``with`` block, whose node ends with the block.
+    """
     for module, name in _SEEN_ON_THE_STACK.items():
         require_parts(module, name, otherwise="the node could run in the server's parent, and keep its old code")
     if uwsgi.running():
@@ -52,7 +59,12 @@ def start_where_served(start: Start) -> None:
     elif server := parents.server_that_will_spawn():
         leave_to_children(start.data_dir, server)
     elif is_loaded_for_a_tool():
-        log_skipped(start.data_dir)
-    else:
+        log_skipped(start.data_dir, is_tool=True)
+    elif caller is not None and children.awaits_its_function():
+        # This only repeats an import of the parent, which has its own start. Only a server's worker takes that over.
+        children.before_function(lambda: start.run() if children.server() else log_skipped(start.data_dir))
+    elif caller is None or children.may_start(caller):
         start.run()
         gunicorn.move_before_fork(start)
+    else:
+        log_skipped(start.data_dir)

@@ -1,7 +1,7 @@
 """Keeps the node out of a parent whose children import the application afresh.
 
-Those are the reloaders of Django and Werkzeug, and uvicorn and Hypercorn with workers or a reloader. None of them has
-a hook for this.
+Those are the reloaders of Django and Werkzeug, and uvicorn, Hypercorn and Granian with workers or a reloader. None
+of them has a hook for this.
 """
 
 import fcntl
@@ -15,6 +15,7 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
+from . import children
 from .frameworks import runs_reloader
 from .start import callers, is_locked, leave_to_children
 
@@ -27,6 +28,7 @@ _SUPERVISORS = {
     "uvicorn.supervisors.basereload": "uvicorn",
     "uvicorn.supervisors.multiprocess": "uvicorn",
     "hypercorn.run": "Hypercorn",
+    "granian.server.common": "Granian",
 }
 """The modules that handle SIGTERM in a process that has spawned workers, and the server of each."""
 
@@ -69,11 +71,9 @@ def hands_over(data_dir: Path) -> bool:
 
 @contextmanager
 def offering_to_parent(data_dir: Path) -> Iterator[None]:
-    """In a spawned process, hold a shared lock on the directory itself, which :func:`hands_over` sees in the parent."""
-    multiprocessing = sys.modules.get("multiprocessing")
+    """In a server's worker, hold a shared lock on the directory itself, which :func:`hands_over` sees in the parent."""
     with ExitStack() as stack:
-        # Test the name, because a child has no other mark yet while it imports its parent's main module.
-        if multiprocessing and multiprocessing.current_process().name != "MainProcess":
+        if children.server() or children.awaits_its_function():
             with suppress(OSError):  # The parent then keeps the node.
                 descriptor = os.open(data_dir, os.O_RDONLY)
                 stack.callback(os.close, descriptor)

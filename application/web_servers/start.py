@@ -41,10 +41,14 @@ def callers(module: str) -> Iterator[FrameType]:
         frame = frame.f_back
 
 
-def log_skipped(data_dir: Path) -> None:
-    _LOG.info(
-        "node_start_skipped", data_dir=str(data_dir), reason="a command that serves nothing loads the application"
-    )
+def log_skipped(data_dir: Path, *, is_tool: bool = False) -> None:
+    """Log that this process runs no node. Unless it is a tool, that is a warning if no other process runs it."""
+    log = _LOG.bind(data_dir=str(data_dir), reason="this process is not one that serves the application")
+    if is_tool or is_locked(data_dir / LOCK, against=fcntl.LOCK_SH):
+        log.info("node_start_skipped")
+    else:
+        step = "no process runs the node; call start() in the main process, or use `with Node.single(...)` in this one"
+        log.warning("node_start_skipped", next_step=step)
 
 
 def leave_to_children(data_dir: Path, server: str) -> None:

@@ -12,7 +12,7 @@ from typing import Any
 
 from ...base.forks import PerProcess
 from ...base.loop_thread import start_in_signal_handler
-from . import gunicorn, uwsgi
+from . import children, gunicorn, uwsgi
 from .missed_signals import wake_for
 
 
@@ -43,13 +43,8 @@ def stop_before_exit(stop: Callable[[], object]) -> None:
 
 def outlast_hypercorn(stop: Callable[[], object]) -> None:
     """Let a node that was entered in the lifespan stop, although Hypercorn does not wait for the lifespan's end."""
-    if _is_hypercorn_worker():
+    if children.server() == "hypercorn":
         _before_sigterm(stop)
-
-
-def _is_hypercorn_worker() -> bool:
-    """Whether this is a worker of Hypercorn, which may get SIGTERM twice in an ordinary stop."""
-    return "hypercorn" in sys.modules and import_module("multiprocessing").parent_process() is not None
 
 
 def _before_sigterm(stop: Callable[[], object]) -> None:
@@ -86,7 +81,7 @@ def _terminate(*_: object) -> None:
 
     # Do nothing if a later handler of the program has called this one. That handler decides when the process ends.
     if signal.getsignal(signal.SIGTERM) is _terminate:
-        if not _is_hypercorn_worker():  # Hypercorn's second signal is routine, and asks for no haste.
+        if children.server() != "hypercorn":  # Hypercorn's second signal is routine, and asks for no haste.
             _restore_sigterm()
         # Stop on a new thread, since the interrupted one may hold a lock or transaction that a handler waits for.
         start_in_signal_handler(threading.Thread(target=stop_and_die, name="fencepost-stop"))

@@ -38,6 +38,7 @@ VARIANTS = [
     ("Django in ready", "python manage.py runserver 8000", "Save a file", "SIGTERM"),
     ("Django", "python manage.py runserver 8000 --noreload", "", "SIGTERM"),
     ("Django", "uvicorn mysite.asgi:application --port 8000", "", "SIGTERM"),
+    ("Flask", "granian --interface wsgi app:app --port 8000 --workers 2", "", "SIGTERM"),
     ("Flask", "python app.py 8000", "Save a file", "Ctrl-C"),
     ("Flask", "gunicorn app:app --bind 127.0.0.1:8000 --workers 2 --preload", "", "SIGTERM"),
     ("Flask", "uwsgi -w app:app --http-socket 127.0.0.1:8000 -M -p 2 --threads 2 --lazy-apps", "SIGHUP", "Ctrl-C"),
@@ -53,6 +54,7 @@ EARLY = [
     ("Flask", "uwsgi --gevent 9 --gevent-monkey-patch -w app:app --http-socket 127.0.0.1:8000 -M -p 2", "", "Ctrl-C"),
     ("Django", "python run_uvicorn.py --reload --port 8000", "Save a file", "Ctrl-C"),
     ("Django", "python run_uvicorn.py --workers 2 --port 8000", "SIGHUP", "SIGTERM"),
+    ("Flask", "python run_granian.py 8000", "SIGHUP", "SIGTERM"),
     ("Flask", "hypercorn --reload app:app --bind 127.0.0.1:8000", "Save a file", "Ctrl-C"),
     ("Flask", "hypercorn --config file:imports.py app:app --bind 127.0.0.1:8000 --workers 2", "", "SIGTERM"),
 ]
@@ -75,6 +77,10 @@ class Server(gunicorn.app.base.BaseApplication):
     def load(self):
         return app
 Server().run()
+""",
+    "run_granian.py": """import sys, granian, app
+if __name__ == "__main__":
+    granian.Granian("app:app", interface="wsgi", port=int(sys.argv[1])).serve()
 """,
     "run_uvicorn.py": """import sys, uvicorn, mysite.asgi
 if __name__ == "__main__":
