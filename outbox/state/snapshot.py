@@ -101,9 +101,6 @@ class Additions(msgspec.Struct, omit_defaults=True):
 
 
 _ENCODER = msgspec.msgpack.Encoder()
-_HEAD_DECODER = msgspec.msgpack.Decoder(Head)
-_COMMANDS_DECODER = msgspec.msgpack.Decoder(list[CommandRecord])
-_EXTENDED_DECODER = msgspec.msgpack.Decoder(list[RecordOfRow])
 
 
 def head_of(state: OutboxState) -> Head:
@@ -245,22 +242,34 @@ def load(chunks: Iterable[bytes]) -> OutboxState:
         if kind == _BLOCK and state.compact:
             _load_block(state, state.archive.loose_block(chunk[1:]), skipped)
         elif kind == _FOLLOW_UP and state.level >= FOLLOW_UPS_LEVEL:
-            _load_follow_up(state, chunk)
+            follow_up = _decoded(chunk, FollowUp)
+            state.index_queue[follow_up.id] = follow_up
         elif kind == _ENQUEUED:
-            _load_enqueued(state, chunk)
+            key, enqueued = _decoded(chunk, tuple[str, Enqueued])
+            state.index_queue[key] = enqueued
+            state.unplaced.count(enqueued, 1)
         elif kind == _LOSSES:
-            _load_losses(state, chunk)
+            for loss in _decoded(chunk, list[CommandLoss]):
+                state.losses.put(loss)
         elif kind == _LOST_ENDINGS:
-            _load_lost_endings(state, chunk)
+            state.lost_endings.update((each.operation_id, each) for each in _decoded(chunk, list[LostEnding]))
         elif kind == _ROUNDS:
-            _load_rounds(state, chunk)
+            state.rounds = _decoded(chunk, Rounds)
         elif kind == _IDS:
-            _load_ids(state, chunk, volumes)
+            ids, state.spared, state.stable_ids_ns = _decoded(chunk, tuple[StoredIds, Spared, int])
+            state.forgotten_ids.load(ids, volumes)
         elif kind == _COMMANDS:
             _load_records(state, chunk)
         else:
             raise _corrupt(f"a chunk of kind {kind!r}")
     raise _corrupt("it ends before its last chunk")
+
+
+def _decoded[T](chunk: bytes, made: type[T], skipped: int = 1) -> T:
+    try:
+        return msgspec.msgpack.decode(memoryview(chunk)[skipped:], type=made)
+    except (msgspec.DecodeError, UnicodeError) as error:
+        raise _corrupt(f"a chunk of kind {chunk[:1]!r} cannot be decoded: {error}") from error
 
 
 def _load_head(state: OutboxState, chunk: bytes) -> Head:
@@ -271,10 +280,7 @@ def _load_head(state: OutboxState, chunk: bytes) -> Head:
             f"outbox snapshot of format {chunk[1]}; this version reads up to {FORMAT_VERSION}",
             next_step="install the version that wrote it",
         )
-    try:
-        head: Head = _HEAD_DECODER.decode(memoryview(chunk)[2:])
-    except msgspec.DecodeError as error:
-        raise _corrupt(f"its head cannot be decoded: {error}") from error
+    head = _decoded(chunk, Head, skipped=2)
     state.last_applied = head.last_applied
     state.cluster_time_ns = head.cluster_time_ns
     state.tokens = {activation.resource: activation for activation in head.tokens}
@@ -290,10 +296,7 @@ def _load_head(state: OutboxState, chunk: bytes) -> Head:
 
 def _load_archive(state: OutboxState, chunk: bytes, volumes: list[Volume]) -> int:
     """Read the head of each block in the volumes. Returns how many commands of the first block are forgotten."""
-    try:
-        head = msgspec.msgpack.decode(chunk[1:], type=ArchiveHead)
-    except msgspec.DecodeError as error:
-        raise _corrupt(f"the head of its archive cannot be decoded: {error}") from error
+    head = _decoded(chunk, ArchiveHead)
     if head.volumes != [volume.name for volume in volumes]:
         raise _corrupt("it does not come with the volumes that it refers to")
     state.level, state.unsealed, state.inputs, state.archive.first = 2, head.unsealed, head.inputs, head.first
@@ -309,10 +312,7 @@ def _load_archive(state: OutboxState, chunk: bytes, volumes: list[Volume]) -> in
 
 
 def _load_additions(state: OutboxState, chunk: bytes) -> Additions:
-    try:
-        additions = msgspec.msgpack.decode(chunk[1:], type=Additions)
-    except (msgspec.DecodeError, UnicodeError) as error:
-        raise _corrupt(f"the chunk of additions cannot be decoded: {error}") from error
+    additions = _decoded(chunk, Additions)
     state.fenced_terms, state.strengthened = dict(additions.fenced_terms), dict(additions.strengthened)
     state.newer_endings = dict(additions.newer_endings)
     state.losses.changed_ns = additions.losses_changed_ns
@@ -327,54 +327,6 @@ def _load_additions(state: OutboxState, chunk: bytes) -> Additions:
     return additions
 
 
-def _load_rounds(state: OutboxState, chunk: bytes) -> None:
-    try:
-        state.rounds = msgspec.msgpack.decode(memoryview(chunk)[1:], type=Rounds)
-    except msgspec.DecodeError as error:
-        raise _corrupt(f"its rounds cannot be decoded: {error}") from error
-
-
-def _load_ids(state: OutboxState, chunk: bytes, volumes: list[Volume]) -> None:
-    try:
-        ids, state.spared, state.stable_ids_ns = msgspec.msgpack.decode(chunk[1:], type=tuple[StoredIds, Spared, int])
-    except msgspec.DecodeError as error:
-        raise _corrupt(f"the ids of its forgotten commands cannot be decoded: {error}") from error
-    state.forgotten_ids.load(ids, volumes)
-
-
-def _load_follow_up(state: OutboxState, chunk: bytes) -> None:
-    try:
-        follow_up = msgspec.msgpack.decode(memoryview(chunk)[1:], type=FollowUp)
-    except (msgspec.DecodeError, UnicodeError) as error:
-        raise _corrupt(f"a follow-up that cannot be decoded: {error}") from error
-    state.index_queue[follow_up.id] = follow_up
-
-
-def _load_enqueued(state: OutboxState, chunk: bytes) -> None:
-    try:
-        key, enqueued = msgspec.msgpack.decode(memoryview(chunk)[1:], type=tuple[str, Enqueued])
-    except (msgspec.DecodeError, UnicodeError) as error:
-        raise _corrupt(f"a state machine's command that cannot be decoded: {error}") from error
-    state.index_queue[key] = enqueued
-    state.unplaced.count(enqueued, 1)
-
-
-def _load_losses(state: OutboxState, chunk: bytes) -> None:
-    try:
-        for loss in msgspec.msgpack.decode(memoryview(chunk)[1:], type=list[CommandLoss]):
-            state.losses.put(loss)
-    except (msgspec.DecodeError, UnicodeError) as error:
-        raise _corrupt(f"losses that cannot be decoded: {error}") from error
-
-
-def _load_lost_endings(state: OutboxState, chunk: bytes) -> None:
-    try:
-        endings = msgspec.msgpack.decode(memoryview(chunk)[1:], type=list[LostEnding])
-    except (msgspec.DecodeError, UnicodeError) as error:
-        raise _corrupt(f"endings of lost commands that cannot be decoded: {error}") from error
-    state.lost_endings.update((each.operation_id, each) for each in endings)
-
-
 def _load_block(state: OutboxState, block: Block, skipped: int) -> None:
     head = block.head()
     state.archive.register(block, head)
@@ -385,19 +337,12 @@ def _load_block(state: OutboxState, block: Block, skipped: int) -> None:
         forget_run(state)
 
 
-def _decode_records(data: memoryview) -> list[CommandRecord]:
-    try:
-        return _COMMANDS_DECODER.decode(data)
-    except msgspec.ValidationError:
-        # Some commands have metadata or receipts. If the chunk is damaged instead, the next decoder fails too.
-        return [as_stored(each) for each in _EXTENDED_DECODER.decode(data)]
-
-
 def _load_records(state: OutboxState, chunk: bytes) -> None:
     try:
-        records = _decode_records(memoryview(chunk)[1:])
-    except msgspec.DecodeError as error:
-        raise _corrupt(f"commands that cannot be decoded: {error}") from error
+        records = _decoded(chunk, list[CommandRecord])
+    except StorageCorrupt:
+        # Some commands have metadata or receipts. If the chunk is damaged instead, this fails too.
+        records = [as_stored(each) for each in _decoded(chunk, list[RecordOfRow])]
     hash_sum = 0
     for command in records:
         if not command.lane_position:
