@@ -6,6 +6,7 @@ from typing import Any
 import msgspec
 
 from ..base import values
+from ..base.members import members, walk
 from .proposals.codec import Codec, MsgpackCodec, fields_of
 
 _MSGPACK_CONTAINERS = frozenset([*range(0x80, 0xA0), *range(0xDC, 0xE0)])
@@ -47,7 +48,8 @@ class JsonForm:
             return text
         try:
             record = values.typed_decoder(self._record_type).decode(text)
-            if (fields := fields_of(self._codec, in_models=True)) and (lost := fields.unknown_in(values.parse(text))):
+            values.check_finite(given := values.parse(text), record)
+            if (fields := fields_of(self._codec, in_models=True)) and (lost := fields.unknown_in(given)):
                 raise ValueError(f"the type has no field {', '.join(map(repr, sorted(lost)))}")
             _set_defaults(record)
             return self._codec.encode(record)
@@ -57,14 +59,7 @@ class JsonForm:
 
 def _set_defaults(record: object) -> None:
     """msgspec leaves a dataclass's default on the class, and then does not encode it. SQL and HTTP would miss it."""
-    waiting: list[Any] = [record]
-    for each in waiting:
-        if isinstance(each, dict | list | tuple | set | frozenset):
-            waiting += each.values() if isinstance(each, dict) else each
-        elif isinstance(each, msgspec.Struct):
-            waiting += msgspec.structs.astuple(each)
-        elif dataclasses.is_dataclass(each):
-            for field in dataclasses.fields(each):
-                if hasattr(each, field.name):
-                    waiting.append(getattr(each, field.name))
-                    object.__setattr__(each, field.name, waiting[-1])
+    for _, each in walk(record):
+        if dataclasses.is_dataclass(each):
+            for name, member in members(each).items():
+                object.__setattr__(each, name, member)

@@ -22,9 +22,8 @@ from ..resources.common.registration import burst_of, parse_rate
 from ..resources.common.shared_settings import HOLDS_PASSWORD
 from ..resources.python.adapter import HORIZON_NS, Handler, PythonEffect
 from ..sources.settings import SourceSettings, read_sources
-from .annotations import required_fields
 from .effects import Effect
-from .type_kinds import kinds_of_type
+from .type_kinds import kinds_of_type, required_fields
 
 HANDLER_TIMEOUT_S = 30.0
 
@@ -139,7 +138,9 @@ class _TypedEffect(PythonEffect):
     threads: bool
 
     def _required_fields(self) -> list[str]:
-        return required_fields(self.effect.payload)
+        with suppress(Exception):  # An unfinished Pydantic model raises. Its commands report that.
+            return required_fields(self.effect.payload)
+        return []
 
     def _field_kinds(self) -> FieldKinds:
         with suppress(Exception):  # An unfinished Pydantic model raises. Its commands report that.

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 from collections.abc import Awaitable, Callable, Mapping
 from datetime import datetime, timedelta
 from functools import cached_property
@@ -15,6 +14,7 @@ from ..base.errors import CommandInvalid, ConfigurationError
 from ..base.foreign import check_models_kept, is_lazy_text
 from ..base.metadata import NO_METADATA
 from ..base.shapes import ANY, Shape, lacks_fields, unknown_fields
+from ..base.type_tree import check_type
 from ..base.values import InvalidValue, check_finite, dumps, encode, plain, typed, typed_decoder
 from ..machines.applying.enqueuing import add_command
 from ..machines.protocols import ApplyContext
@@ -24,7 +24,6 @@ from ..outbox.state.delivery_ids import delivered
 from ..outbox.state.on_end import MACHINE, AnyOnEnd, OnEnd, OnEndInLane, is_follow_up_id
 from ..resources.common.on_end import parse_states
 from ..resources.python.endings import LacksField
-from ..resources.python.generators import check_result
 from ..sources.drivers import run, run_async
 from ..sources.enqueue import enqueue, enqueue_async
 from .to_machine import ToMachine, from_payload
@@ -77,11 +76,8 @@ class Effect[P, R]:
         self._function = function
         self._query = query
         self._outbox: Outbox | None = None
-        try:
-            self._payloads = typed_decoder(payload)
-            self._results = typed_decoder(result)
-        except (TypeError, ValueError, NameError) as error:
-            raise ConfigurationError(f"effect {name!r}: its types cannot be represented in JSON: {error}") from error
+        self._payloads = _decoder(payload, f"effect {name!r}: its payload")
+        self._results = _decoder(result, f"effect {name!r}: its result")
         self.__doc__ = function.__doc__ if function is not None else None
 
     def __repr__(self) -> str:
@@ -166,22 +162,6 @@ class Effect[P, R]:
         """Whether a Python function executes this effect."""
         return self._function is not None
 
-    def handler(self) -> Callable[..., Any]:
-        """Wrap the function for a resource. It converts payload and result, and passes further arguments on."""
-        if (function := self._function) is None:
-            raise AssertionError(f"effect {self.name!r} has no function")
-
-        def call(context: EffectContext, raw: Any, *more: Any) -> Any:
-            return function(context, self._typed(raw, getattr(context, "operation_id", "")), *more)
-
-        if not inspect.iscoroutinefunction(function):
-            return lambda context, raw, *more: _plain(call(context, raw, *more), function, context)
-
-        async def execute(context: EffectContext, raw: Any, *more: Any) -> Any:
-            return _plain(await call(context, raw, *more), function, context)
-
-        return execute
-
     @cached_property
     def _shapes(self) -> list[Shape]:
         """The payload's shapes. They are made late, since a Pydantic model may name a class that is defined later."""
@@ -196,8 +176,7 @@ class Effect[P, R]:
         shapes, at, prefix = self._shapes, 0, ""
         while is_follow_up_id(operation_id) and isinstance(raw, dict) and at != ANY:
             origin = self._outbox and self._outbox._effects.get(raw.get("resource", ""), {}).get(raw.get("effect", ""))
-            shape = shapes[shapes[at].options[0]] if len(shapes[at].options) == 1 else shapes[at]
-            at = ANY if origin and origin._ignores_extra_fields else (shape.fields or {}).get("request", ANY)
+            at = ANY if origin and origin._ignores_extra_fields else (shapes[at].fields or {}).get("request", ANY)
             raw, operation_id, prefix = raw.get("request"), raw.get("command_id", ""), f"{prefix}request."
         return [prefix + name for name in unknown_fields(shapes, raw, metadata, at)]
 
@@ -260,6 +239,14 @@ class InferringDefiner[Request, Result](Protocol):
     def __call__(self, function: Function[Request, Awaitable[Result] | Result], /) -> Effect[Request, Result]: ...
 
 
+def _decoder(type_: Any, what: str) -> msgspec.json.Decoder[Any]:
+    try:
+        check_type(type_, in_models=True)
+        return typed_decoder(type_)
+    except (TypeError, ValueError, NameError, RecursionError) as error:
+        raise ConfigurationError(f"{what} cannot be represented in JSON: {error}") from error
+
+
 def _checked_on_end(name: str, on_end: object) -> OnEnd:
     if isinstance(on_end, Effect):
         return OnEnd(on_end.resource, on_end.name)
@@ -269,15 +256,6 @@ def _checked_on_end(name: str, on_end: object) -> OnEnd:
         return on_end._replace(states=parse_states(on_end.states))
     except ValueError as error:
         raise ConfigurationError(f"effect {name!r}: the states of on_end: {error}") from error
-
-
-def _plain(result: Any, function: Callable[..., Any], context: EffectContext) -> Any:
-    """Convert a handler's result to JSON values if possible. The effect has succeeded even if it is not."""
-    check_result(result, function, context)
-    try:
-        return plain(result)
-    except Exception:  # The conversion may execute the application's code. The runner reports its failure.
-        return result
 
 
 def _check_instance(wanted: type, payload: object) -> None:

@@ -31,7 +31,7 @@ from ..server.calls.submitting import Submissions
 from ..server.config.deliveries import DeliverySettings
 from ..sources.drivers import Work
 from ..sources.sqlite_unread import check_file
-from .annotations import check_type, payload_type_of, result_type_of
+from .annotations import payload_type_of, result_type_of
 from .database.resource import check_handler
 from .definitions import Retry
 from .effects import Definer, Effect, InferringDefiner
@@ -150,9 +150,6 @@ class Outbox(OutboxResources):
                 on_end_in_lane=on_end_in_lane,
                 ignore_extra_fields=ignore_extra_fields,
             )
-            check_type(effect.payload, f"effect {own_name!r}: its payload", thorough=payload is _INFERRED)
-            if payload is _INFERRED:
-                check_type(effect.result, f"effect {own_name!r}: its result", thorough=True)
             self._add(effect)
             return effect
 

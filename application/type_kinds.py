@@ -1,7 +1,7 @@
-"""Finds the fields of a payload's type that are numbers, dates or text, from what msgspec and Pydantic know of it."""
+"""Finds the fields of a payload's type that are required, and those that are numbers, dates or text."""
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from functools import cache
 from typing import Any
 
@@ -9,18 +9,15 @@ from msgspec import inspect as types
 
 from ..base.field_kinds import FieldKind, FieldKinds, unknown_kinds
 from ..base.foreign import is_model
+from ..base.type_tree import Record, alternatives, is_array, opened
 
-_KINDS: dict[str, FieldKind] = {
-    "int": "integer",
-    "float": "number",
-    "decimal": "number",
-    "date": "date",
-    "datetime": "date",
-    **dict.fromkeys(("str", "uuid", "enum", "literal", "bool"), "text"),
+_KINDS: dict[type, FieldKind] = {
+    types.IntType: "integer",
+    **dict.fromkeys((types.FloatType, types.DecimalType), "number"),
+    **dict.fromkeys((types.DateType, types.DateTimeType), "date"),
+    **dict.fromkeys((types.StrType, types.UUIDType, types.EnumType, types.LiteralType, types.BoolType), "text"),
 }
-"""By Pydantic's name of a type, which msgspec's differs from only by a suffix and its letter case."""
-_TRANSPARENT = ("definitions", "model", "default", "nullable", "function-after")
-"""Any other validator may get the text first, and expect the file's own format."""
+"""A field with a validator that gets the text first has none of these, since it may expect the file's own format."""
 _CELLS: dict[type, tuple[str, Callable[[str], Any]]] = {
     types.IntType: (r"-?[0-9]{1,100}(\.0+)?", lambda text: int(text.partition(".")[0])),
     types.FloatType: (r"-?[0-9]{1,100}(\.[0-9]+)?", float),
@@ -30,11 +27,15 @@ _CELLS: dict[type, tuple[str, Callable[[str], Any]]] = {
 
 
 def kinds_of_type(type_: Any) -> FieldKinds:
-    if is_model(type_):
-        return _of_model(type_)
-    if (fields := _fields_of(type_)) is None:
+    if (record := _record_of(type_)) is None:
         return unknown_kinds()
-    return {name: _kind_of(info) for name, (info, _) in fields.items()}
+    kinds = {name: _KINDS.get(info, "unknown") for name, (info, _) in _fields_of(type_).items()}
+    return kinds if getattr(record, "rest", None) is None else kinds | unknown_kinds()
+
+
+def required_fields(type_: Any) -> list[str]:
+    """The keys without which no JSON object fits the type, as far as that is certain."""
+    return [each.encode_name for each in record.fields if each.required] if (record := _record_of(type_)) else []
 
 
 def read_cells(type_: Any, row: Any) -> Any:
@@ -45,48 +46,29 @@ def read_cells(type_: Any, row: Any) -> Any:
     if type(row) is not dict or is_model(type_):
         return row
     read = dict(row)
-    for name, (info, is_optional) in (_fields_of(type_) or {}).items():
+    for name, (info, is_optional) in _fields_of(type_).items():
         if type(text := row.get(name)) is not str:
             continue
         if info in _CELLS and re.fullmatch(_CELLS[info][0], text):
             read[name] = _CELLS[info][1](text)
-        elif not text and is_optional and (info in _CELLS or _kind_of(info) in ("number", "date")):
+        elif not text and is_optional and (info in _CELLS or _KINDS.get(info) in ("number", "date")):
             read[name] = None
     return read
 
 
+def _record_of(type_: Any) -> Record | None:
+    kind = opened(types.type_info(type_))
+    return kind if isinstance(kind, Record) and not is_array(kind) else None
+
+
 @cache
-def _fields_of(type_: Any) -> dict[str, tuple[type, bool]] | None:
+def _fields_of(type_: Any) -> dict[str, tuple[type, bool]]:
     """For each field, the class with which msgspec describes its type, and whether it also takes None."""
-    info = types.type_info(type_)
-    if not isinstance(info, types.StructType | types.DataclassType | types.TypedDictType):
-        return None
-    return {each.encode_name: _of_field(each.type) for each in info.fields}
+    record = _record_of(type_)
+    return {each.encode_name: _of_field(each.type) for each in record.fields} if record else {}
 
 
-def _of_field(info: types.Type) -> tuple[type, bool]:
-    if isinstance(info, types.Metadata):
-        return _of_field(info.type)
-    options = info.types if isinstance(info, types.UnionType) else ()
-    others = [each for each in options if not isinstance(each, types.NoneType)]
-    return (_of_field(others[0])[0], True) if len(others) == 1 else (type(info), False)
-
-
-def _kind_of(info: type) -> FieldKind:
-    return _KINDS.get(info.__name__.lower().removesuffix("type"), "unknown")
-
-
-def _of_model(model: Any) -> FieldKinds:
-    schema = _inner(model.__pydantic_core_schema__)
-    if schema["type"] != "model-fields" or model.__pydantic_custom_init__:
-        return unknown_kinds()
-    kinds = unknown_kinds() if model.model_config.get("extra") == "allow" else {}
-    for name, field in schema["fields"].items():
-        kinds[name] = _KINDS.get(_inner(field["schema"])["type"], "unknown")
-        alias = field.get("validation_alias", name)
-        kinds |= {alias: kinds[name]} if isinstance(alias, str) else unknown_kinds()
-    return kinds
-
-
-def _inner(schema: Mapping[str, Any]) -> Mapping[str, Any]:
-    return _inner(schema["schema"]) if schema["type"] in _TRANSPARENT else schema
+def _of_field(kind: types.Type) -> tuple[type, bool]:
+    options = alternatives(kind)
+    others = [type(each) for each in options if not isinstance(each, types.NoneType)]
+    return (others[0], len(options) > 1) if len(others) == 1 else (types.AnyType, False)

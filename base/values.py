@@ -9,9 +9,10 @@ import math
 import re
 import shlex
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Mapping
 from contextlib import suppress
 from decimal import Decimal
+from enum import Enum
 from functools import partial
 from itertools import chain
 from typing import Any
@@ -19,6 +20,7 @@ from typing import Any
 import msgspec
 
 from .foreign import dump_model, is_lazy_text, is_model
+from .members import Form, Path, form_of, origins, walk
 
 DEPTH_MAX = 512
 """The deepest nesting allowed. It is low enough for a recursive function to use one stack frame per level."""
@@ -29,13 +31,15 @@ UNPRINTABLE = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\
 """Controls, line breaks, direction overrides and surrogates. Unlike ``str.isprintable`` this allows the spaces and
 joiners that other scripts need, and does not depend on the Unicode version."""
 
-Path = tuple[str | int, ...]
-
 _INTEGER_LIMIT = 10**DIGITS_MAX
-_CONTAINERS, _SETS = (dict, list, tuple), (set, frozenset)  # A union with ``|`` would be built anew in each call.
-_COLLECTIONS = _CONTAINERS + _SETS
-_FIELD_LISTS = ("__dataclass_fields__", "__struct_fields__", "__pydantic_fields__")
-_NOT_FINITE = re.compile(r"\s*[+-]?(s?nan\d*|inf|infinity|[\d._]+e\+?\d{3,})\s*", re.IGNORECASE)
+_CONTAINERS = (dict, list, tuple)
+"""All that parsing and conversion make. Any other object is walked by ``members.py``."""
+_NOT_FINITE = re.compile(
+    r"[\s_+-]*+(?=[\dsni.\[{])"  # This rules out most texts at once.
+    r"(?:[s_]*+n_*a_*n[\d_]*|i_*n_*f[inty_]*|[\d._]++e[+_]*[\d_]{3,}|[\[{].*\b(?:nan|inf|infinity)\b.*)\s*",
+    re.IGNORECASE | re.DOTALL,
+)
+"""The texts that may be read as NaN or infinity. Parsers skip underscores, and Pydantic's ``Json`` reads whole JSON."""
 _SMALL = 1 << 64
 _TOO_DEEP = f"the value is nested too deeply (the limit is {DEPTH_MAX} levels)"
 
@@ -150,7 +154,7 @@ def encode(value: Any) -> bytes:
     except TypeError, ValueError, RecursionError:
         return dumps(plain(value), sort_keys=True, separators=(",", ":")).encode()
     if _may_be_too_deep(data):
-        _check(value)
+        parse(data)
     return data
 
 
@@ -177,7 +181,7 @@ def dumps(value: Any, **layout: Any) -> str:
 def plain(source: Any) -> Any:
     """Convert a Python object to a value. Raises :class:`InvalidValue`.
 
-    Dataclasses, structs and Pydantic models become dicts, sets sorted lists, enums their values, and bytes base64.
+    Mappings and records, such as dataclasses, become dicts, sets sorted lists, enums their values, and bytes base64.
     ``Decimal``, ``UUID``, dates, times, lazy texts and all keys become strings.
     """
     value, sets = _plain_unsorted(source)
@@ -252,39 +256,33 @@ def typed(value: Any, type_: Any) -> Any:
 def check_finite(source: Any, made: Any) -> None:
     """Raise :class:`InvalidValue` if a text in the value ``source`` has become NaN or infinite in the object ``made``.
 
-    ``Decimal`` and Pydantic's ``float`` read the text "nan" as a number, which then spoils every sum.
+    ``Decimal`` and Pydantic's ``float`` read the text "nan" as a number, which then spoils every sum. An object of an
+    unknown class could hide that number, so beside one the text must have stayed a text.
     """
-    if source is made or not _may_spell_non_finite(source):
+    if source is made or not (texts := _non_finite_texts(source)):
         return
-    for path, each in _leaves(made):
+    parts = list(walk(made))
+    for path, each in parts:
         if isinstance(each, float | Decimal) and not Decimal(each).is_finite():
             raise InvalidValue(f"a text would become the number {each}", path)
+        if isinstance(text := each.value if isinstance(each, Enum) else each, str):
+            texts.discard(text)
+    for path, each in parts:
+        if texts and form_of(each) is Form.UNKNOWN:
+            raise InvalidValue(f"the text {_cut(min(texts))!r} may become a number in a {type(each).__name__}", path)
 
 
-def _may_spell_non_finite(value: Any) -> bool:
-    waiting = [value]
+def _non_finite_texts(value: Any) -> set[str]:
+    waiting, texts = [value], []
     for each in waiting:
-        if type(each) is str:
-            if _NOT_FINITE.fullmatch(each):
-                return True
-        elif isinstance(each, _CONTAINERS):
-            waiting += each.values() if isinstance(each, dict) else each
-    return False
-
-
-def _leaves(source: Any) -> Iterator[tuple[Path, Any]]:
-    """The members of containers, dataclasses, structs and models that have no members themselves, with their paths."""
-    waiting: list[tuple[Path, Any]] = [((), source)]
-    while waiting:
-        path, each = waiting.pop()
-        if each is None or isinstance(each, (str, int, float, Decimal, type)):
-            yield path, each
-        elif isinstance(each, _COLLECTIONS):
-            members = each.items() if isinstance(each, dict) else enumerate(each)
-            waiting += [((*path, key), member) for key, member in members]
-        else:
-            names = next(filter(None, (getattr(type(each), name, ()) for name in _FIELD_LISTS)), ())
-            waiting += [((*path, name), getattr(each, name, None)) for name in names]
+        if (kind := type(each)) is str:
+            texts.append(each)
+        elif kind is dict:
+            texts += each
+            waiting += each.values()
+        elif kind in _CONTAINERS:
+            waiting += each
+    return set(filter(_NOT_FINITE.fullmatch, texts))
 
 
 def as_decimal(number: float | Decimal) -> Decimal:
@@ -365,31 +363,16 @@ def _check_depth(value: Any) -> None:
 
 def _find_sets(source: Any, value: Any, path: Path, found: list[list[Any]]) -> None:
     """Add the lists in ``value`` that were converted from sets in ``source``, by walking both side by side."""
-    members = value.items() if isinstance(value, dict) else enumerate(value)
-    nested = [key for key, each in members if isinstance(each, _CONTAINERS)]
-    is_collection = isinstance(source, _COLLECTIONS)
-    if is_collection and len(source) != len(value) and not is_model(type(source)):
+    form = form_of(source)
+    if form is Form.MAPPING and len(source) != len(value):
         raise InvalidValue("two keys become the same string", path)
+    members = value.items() if type(value) is dict else enumerate(value)
+    nested = [key for key, each in members if type(each) in _CONTAINERS]
     if nested and not is_model(type(source)):  # A model's sets are sorted already.
-        if is_collection:
-            # Use dict.values to get the order that msgspec used, which ignores any order that a dict subclass keeps.
-            keys = value if isinstance(value, dict) else range(len(value))
-            children = dict(zip(keys, dict.values(source) if isinstance(source, dict) else source, strict=True))
-        elif isinstance(source, msgspec.Struct):
-            children = {field: getattr(source, name) for field, name in _field_names(source, isinstance(value, dict))}
-        else:
-            children = {key: getattr(source, str(key), None) for key in nested}
-        for key in nested:
-            _find_sets(children.get(key), value[key], (*path, key), found)
-    if isinstance(source, _SETS) and isinstance(value, list):
+        for key, origin in zip(nested, origins(source, value, nested), strict=True):
+            _find_sets(origin, value[key], (*path, key), found)
+    if form is Form.SET:
         found.append(value)
-
-
-def _field_names(struct: Any, by_name: bool) -> Iterator[tuple[str | int, str]]:
-    """For each field of a struct: its key or position when converted, and its attribute."""
-    if by_name:
-        return zip(struct.__struct_encode_fields__, struct.__struct_fields__, strict=True)
-    return enumerate(struct.__struct_fields__, struct.__struct_config__.tag is not None)
 
 
 def _other(source: Any) -> Any:
@@ -397,6 +380,8 @@ def _other(source: Any) -> Any:
         return dump_model(source, plain)
     if isinstance(source, str) or is_lazy_text(source):
         return str.__str__(str(source))  # str() may return the subclass again, as it does for Django's safe strings.
+    if isinstance(source, Mapping):
+        return dict(source)
     for base in (int, float, Decimal):
         if isinstance(source, base):
             return base(source)

@@ -160,9 +160,7 @@ class Node[C, R]:
         machine = cast("AnyMachine[C, R] | None", machine if self._log is None else self._log._machine)
         if machine is not None:
             check_methods(machine)
-            own_commands, own_results = (None, None) if commands and results else codecs_of(machine)
-            self._commands: Codec[C] = commands or own_commands  # type: ignore[assignment]  # Never None.
-            self._results: Codec[R] = results or own_results  # type: ignore[assignment]  # Never None.
+            self._commands, self._results = codecs_of(machine, commands, results)
             self._fields = fields_of(self._commands)
             policy = Policy(on_error, skip_entries, hold_version, self._retention)
             if isinstance(machine, DiskStateMachine):

@@ -10,11 +10,15 @@ from ..base.signatures import signature_of
 from .protocols import takes_context
 
 
-def codecs_of(machine: Any) -> tuple[Codec[Any], Codec[Any]]:
-    """Return msgpack codecs for the command and result types of ``machine.apply``; ``Any`` if not annotated.
+def codecs_of(
+    machine: Any, commands: Codec[Any] | None = None, results: Codec[Any] | None = None
+) -> tuple[Codec[Any], Codec[Any]]:
+    """The given codecs, or else msgpack codecs for the types of ``machine.apply``; ``Any`` if not annotated.
 
     Raises :class:`ConfigurationError` if the annotations cannot be resolved, rather than decode commands as dicts.
     """
+    if commands and results:
+        return commands, results
     # A machine that only passes commands on to an application's function takes that function's annotations.
     given = getattr(machine, "_annotated_apply", None)
     apply = given or type(machine).apply
@@ -30,7 +34,7 @@ def codecs_of(machine: Any) -> tuple[Codec[Any], Codec[Any]]:
     if takes_context(machine):  # A static or class method shows no ``self``.
         place = 1 if isinstance(inspect.getattr_static(machine, "apply", None), staticmethod | classmethod) else 2
     command = hints.get(parameters[place], Any) if len(parameters) > place else Any
-    return MsgpackCodec(_concrete(command)), MsgpackCodec(_concrete(hints.get("return", Any)))
+    return commands or MsgpackCodec(_concrete(command)), results or MsgpackCodec(_concrete(hints.get("return", Any)))
 
 
 def _function_of(given: Any) -> Any:

@@ -11,6 +11,7 @@ import msgspec
 
 from ...base.errors import CommandInvalid, ConfigurationError
 from ...base.foreign import is_model
+from ...base.type_tree import check_type
 from ...base.values import make_model, plain
 from .fields import Fields
 
@@ -41,9 +42,10 @@ class MsgpackCodec[T]:
         self._encoder = msgspec.msgpack.Encoder(order="deterministic", enc_hook=_dump_model)
         try:
             self._decoder = msgspec.msgpack.Decoder(type_, dec_hook=make_model)
-        except (TypeError, ValueError) as error:
+            check_type(type_, in_models=False)
+        except (TypeError, ValueError, RecursionError) as error:
             raise ConfigurationError(
-                f"msgpack cannot tell values of {type_} apart: {error}",
+                f"msgpack cannot decode values of {type_}: {error}",
                 next_step="for a union, use msgspec.Struct classes with tag=True, or pass a codec",
             ) from error
         self.fields = Fields(type_)

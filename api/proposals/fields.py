@@ -7,14 +7,14 @@ therefore apply a different command. A field is named by its path, such as ``ite
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from enum import Enum
+from functools import cache
 from typing import Any
 
 import msgspec
 from msgspec import inspect as types
 
-from ...base.foreign import is_model
+from ...base.type_tree import Record, Table, inner_types, is_array, model_of, walk
 
-Record = types.StructType | types.DataclassType | types.TypedDictType | types.NamedTupleType
 _NO_DEFAULT = object()
 
 IN_MODELS = "*"
@@ -36,11 +36,13 @@ class Fields:
     def __init__(self, type_: Any, *, in_models: bool = False) -> None:
         """With ``in_models``, Pydantic models count as records."""
         self.root = types.type_info(type_)
-        self._in_models = in_models
-        self._models: dict[type, types.Type] = {}
-        self._known: dict[int, dict[object, tuple[types.Type, object]]] = {}
+        self._read_model = cache(record_of_model if in_models else lambda _: types.AnyType())
+        self._known = {
+            id(kind): {key: (field.type, default_of(field)) for key, field in keyed_fields(kind).items()}
+            for kind in walk(self.root, self._read_model)
+            if isinstance(kind, Record)
+        }
         """For the ``id`` of each record type: each field's type and default, by its key in the encoding."""
-        self._learn(self.root)
         self.exist = bool(self._known)
 
     def unknown(self, data: bytes) -> set[str]:
@@ -56,18 +58,6 @@ class Fields:
         uses = self._uses(data)
         return sorted({path for path, _ in uses} - {path for path, use in uses if use is _Use.SET})
 
-    def _learn(self, kind: types.Type) -> None:
-        if self._in_models and isinstance(kind, types.CustomType) and is_model(kind.cls):
-            if kind.cls not in self._models:
-                self._models[kind.cls] = record_of_model(kind.cls)
-            kind = self._models[kind.cls]
-        if isinstance(kind, Record) and id(kind) not in self._known:
-            self._known[id(kind)] = {key: (field.type, default_of(field)) for key, field in keyed_fields(kind).items()}
-            for field in kind.fields:
-                self._learn(field.type)
-        for inner in inner_types(kind):
-            self._learn(inner)
-
     def _uses(self, data: bytes) -> list[tuple[str, _Use]]:
         try:
             return list(self._walk(self.root, msgspec.msgpack.decode(data), ""))
@@ -79,8 +69,8 @@ class Fields:
         """Visit ``value`` as a ``kind``. A member of a union that has another shape or tag yields nothing."""
         if not isinstance(value, dict | list):
             return
-        if isinstance(kind, types.CustomType):
-            kind = self._models.get(kind.cls, kind)
+        if model := model_of(kind):
+            kind = self._read_model(model)
         if isinstance(kind, Record):
             known = self._known[id(kind)]
             for key, item in (items_of_record(kind, value) or {}).items():
@@ -98,31 +88,12 @@ class Fields:
         elif isinstance(kind, types.TupleType) and isinstance(value, list):
             for position, (inner, item) in enumerate(zip(kind.item_types, value, strict=False)):
                 yield from self._walk(inner, item, f"{path}[{position}]")
-        elif isinstance(kind, types.DictType) and isinstance(value, dict):
+        elif isinstance(kind, Table) and isinstance(value, dict):
             for item in value.values():
                 yield from self._walk(kind.value_type, item, f"{path}[]")
         elif isinstance(kind, types.CollectionType) and isinstance(value, list):
             for item in value:
                 yield from self._walk(kind.item_type, item, f"{path}[]")
-
-
-def alternatives(kind: types.Type) -> list[types.Type]:
-    if isinstance(kind, types.UnionType | types.Metadata):
-        return [each for inner in inner_types(kind) for each in alternatives(inner)]
-    return [kind]
-
-
-def inner_types(kind: types.Type) -> tuple[types.Type, ...]:
-    match kind:
-        case types.UnionType(types=inner) | types.TupleType(item_types=inner):
-            return inner
-        case types.Metadata(type=one) | types.DictType(value_type=one) | types.CollectionType(item_type=one):
-            return (one,)
-    return ()
-
-
-def is_array(record: types.Type) -> bool:
-    return isinstance(record, types.NamedTupleType) or getattr(record, "array_like", False)
 
 
 def items_of_record(kind: types.Type, value: object) -> dict[Any, Any] | None:

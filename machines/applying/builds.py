@@ -18,8 +18,9 @@ import msgspec
 from msgspec import inspect as types
 
 from ...api.proposals.codec import Codec, MsgpackCodec
-from ...api.proposals.fields import Record, alternatives, inner_types, record_of_model
+from ...api.proposals.fields import record_of_model
 from ...base.foreign import is_model
+from ...base.type_tree import Record, alternatives, inner_types
 from ...storage.shortage import patiently
 from ..engine import Engine
 
@@ -144,10 +145,9 @@ class _Build:
                 yield [_constant(member.value) for member in shape.cls]
             elif isinstance(shape, types.LiteralType):
                 yield sorted(map(_constant, shape.values))
-            elif isinstance(shape, types.DictType):
-                yield from self._shape(shape.key_type)
-            for inner in inner_types(shape):
-                yield from self._shape(inner)
+            else:
+                for inner in inner_types(shape):
+                    yield from self._shape(inner)
         yield "end"
 
     def _is_new(self, target: object) -> bool:

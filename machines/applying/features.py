@@ -15,6 +15,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from enum import Enum, Flag
+from functools import cache
 from hashlib import blake2b
 from typing import Any
 
@@ -22,16 +23,8 @@ import msgspec
 from msgspec import inspect as types
 
 from ...api.proposals.codec import Codec, MsgpackCodec
-from ...api.proposals.fields import (
-    Record,
-    alternatives,
-    default_of,
-    is_array,
-    items_of_record,
-    keyed_fields,
-    record_of_model,
-)
-from ...base.foreign import is_model
+from ...api.proposals.fields import default_of, items_of_record, keyed_fields, record_of_model
+from ...base.type_tree import Record, Table, alternatives, is_array, model_of
 from ...base.values import plain
 
 FEATURES_MAX = 1200
@@ -127,7 +120,7 @@ class Features:
         self._codec = codec
         self._features: dict[str, _Feature] = {}
         self._repeats: dict[str, str] = {}
-        self._models: dict[type, types.Type] = {}
+        self._read_model = cache(record_of_model)
         self._hashes = {_TYPED}
         self._root: _Place | None = None
         if isinstance(codec, MsgpackCodec) and not any(map(_is_untyped, self._alternatives(codec.fields.root))):
@@ -197,7 +190,7 @@ class Features:
         for option in options:
             if isinstance(option, types.CollectionType):
                 place.items = self._learn(option.item_type, self._enter(path, "list").down("[]", "[]"))
-            elif isinstance(option, types.DictType | types.FrozenDictType):
+            elif isinstance(option, Table):
                 inner = self._enter(path, "dict")
                 keys = self._learn(option.key_type, inner.down("{key}", "[key]"))
                 place.entries = keys, self._learn(option.value_type, inner.down("{}", "[]"))
@@ -256,10 +249,8 @@ class Features:
                 fields = tuple(types.Field(str(at), str(at), item) for at, item in enumerate(option.item_types))
                 identity: Any = id(option)
                 options[position] = types.NamedTupleType(identity, fields)
-            elif isinstance(option, types.CustomType) and is_model(option.cls):
-                if option.cls not in self._models:
-                    self._models[option.cls] = record_of_model(option.cls)
-                options[position] = self._models[option.cls]
+            elif model := model_of(option):
+                options[position] = self._read_model(model)
         return options
 
     def _enter(self, path: _Path, form: str) -> _Path:
@@ -309,7 +300,7 @@ def _values_of(kind: types.Type) -> list[object]:
 
 
 def _is_open_scalar(kind: types.Type) -> bool:
-    others = Record | types.CollectionType | types.DictType | types.FrozenDictType | types.NoneType
+    others = Record | types.CollectionType | Table | types.NoneType
     return not (isinstance(kind, others) or _values_of(kind))
 
 

@@ -107,7 +107,7 @@ def check_state_machine(
             raise ConfigurationError(
                 "the check needs new files for each machine on disk", next_step="give `make` one parameter, the path"
             )
-        entries = _entries(first, commands or codecs_of(first)[0], list(examples), earlier or {})
+        entries = _entries(first, codecs_of(first, commands, results)[0], list(examples), earlier or {})
         script = Script(make, entries, state, commands, results, is_on_disk)
         if isinstance(first, Engine) and first._on_leader:
             script = on_disk.recorded(script, root)

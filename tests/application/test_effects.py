@@ -12,13 +12,13 @@ from typing import TYPE_CHECKING, Annotated
 import msgspec
 import pytest
 
-from fencepost import CommandInvalid, ConfigurationError, Ending, Retryable
+from fencepost import CommandInvalid, ConfigurationError, Ending, Outbox, Retryable
 from fencepost.outbox.resource import Guarantee
 from fencepost.resources.python.runner import HandlerRunner, PythonEffect
 from fencepost.sources.sqlite import SCHEMA
 from fencepost.testing import enqueued
 
-from ..embedded.effects import ENDED, effect, taking
+from ..embedded.effects import ENDED, call, effect, taking
 
 if TYPE_CHECKING:
     from fencepost import EffectContext
@@ -52,7 +52,7 @@ async def test_name_and_types_are_read_through_a_decorator_from_another_module()
     made = effect(functools.wraps(charge)(lambda *arguments: charge(*arguments)))
     assert (made.name, made.payload, made.result) == ("charge", Order, Order)
     assert await made(None, Order(1), 2) == Order(3)
-    assert await effect(charge.__wrapped__).handler()(None, {"number": 1}, 2) == {"number": 3}
+    assert await call(effect(charge.__wrapped__), {"number": 1}, 2) == Order(3)
     assert effect(charge, name="older").name == "older"
 
 
@@ -62,7 +62,7 @@ async def test_a_function_can_have_its_old_name_beside_its_new_one():
 
     older = effect(effect(charge), name="older")
     assert (older.payload, older.result) == (Order, Order)
-    assert await older.handler()(None, {"number": 1}) == {"number": 2}
+    assert await call(older, {"number": 1}) == Order(2)
 
 
 def test_a_generator_is_refused_because_calling_it_does_nothing():
@@ -80,7 +80,7 @@ def test_a_generator_is_refused_because_calling_it_does_nothing():
 
 
 def test_a_payload_without_annotation_is_json():
-    assert effect(lambda context, value: value, name="echo").handler()(None, {"a": [1]}) == {"a": [1]}
+    assert call(effect(lambda context, value: value, name="echo"), {"a": [1]}) == {"a": [1]}
 
 
 def test_a_function_that_lacks_name_or_payload_is_refused():
@@ -90,18 +90,6 @@ def test_a_function_that_lacks_name_or_payload_is_refused():
     for function, why in ((lambda a, b: 0, "no name"), (lonely, "no second parameter"), (hidden, "cannot be read")):
         with pytest.raises(ConfigurationError, match=why):
             effect(function)
-
-
-def test_a_decorated_generator_fails_unless_the_decorator_runs_it():
-    def steps(context, order: Order):
-        yield order.number
-
-    def decorated(finish):
-        return effect(functools.wraps(steps)(lambda *arguments: finish(steps(*arguments)))).handler()
-
-    assert decorated(list)(None, {"number": 1}) == [1]
-    with pytest.raises(ConfigurationError, match="is a generator"):
-        decorated(iter)(None, {"number": 1})
 
 
 def test_enqueue_refuses_a_payload_that_post_init_would_change_again():
@@ -146,12 +134,12 @@ def test_an_ending_converts_its_request_and_result():
         seen.append((ending.request, ending.result))
 
     whole = ENDED | {"request": {"number": 1}, "result": {"number": 2}}
-    effect(settle).handler()(None, whole)
-    effect(settle).handler()(None, ENDED | {"request": None, "result": None, "omitted": ["request"]})
-    effect(bare).handler()(None, whole)
+    call(effect(settle), whole)
+    call(effect(settle), ENDED | {"request": None, "result": None, "omitted": ["request"]})
+    call(effect(bare), whole)
     assert seen == [(Order(1), Order(2)), (None, None), ({"number": 1}, {"number": 2})]
     with pytest.raises(Retryable, match=r"\$\.request"):
-        effect(settle).handler()(None, ENDED | {"request": 1})
+        call(effect(settle), ENDED | {"request": 1})
 
 
 @pytest.mark.parametrize("type_", [Parcel, Shipment, Tree, dict[str, list[Parcel]], Ending[Parcel, str]])
@@ -162,10 +150,19 @@ def test_a_type_that_json_cannot_make_is_refused(type_):
         taking(int, type_)
 
 
-def test_an_explicit_payload_type_is_refused_only_if_no_value_can_work():
-    def handler(context, value) -> Parcel: ...
+@pytest.mark.parametrize("type_", [Shipment, Tree, frozendict[str, Parcel]])
+def test_such_a_type_is_refused_however_it_is_declared(type_):
+    outbox = Outbox()
+    outbox.handlers("shop", guarantee="keyed")
+    for declare in (
+        lambda: outbox.effect("a", resource="shop", payload=type_)(lambda context, value: None),
+        lambda: outbox.declare("a", resource="bank", payload=type_),
+        lambda: outbox.declare("a", resource="bank", payload=int, result=type_),
+        lambda: outbox.timer(type_, name="a"),
+    ):
+        with pytest.raises(ConfigurationError, match="cannot be represented in JSON: Parcel"):
+            declare()
 
-    assert effect(handler, payload=Tree).encode(Tree([])) == b'{"children":[],"parcel":null}'
-    assert effect(handler, payload=Hashable).encode(1) == effect(handler, payload=object).encode(1) == b"1"
-    with pytest.raises(ConfigurationError, match="Parcel"):
-        effect(handler, payload=Shipment)
+
+def test_a_class_that_json_values_are_instances_of_needs_no_decoding():
+    assert taking(Hashable).encode(1) == taking(object).encode(1) == b"1"

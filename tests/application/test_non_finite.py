@@ -10,6 +10,8 @@ from pydantic import BaseModel
 from fencepost import CommandInvalid, Permanent
 from fencepost.application.effects import Effect
 
+from ..embedded.effects import call
+
 pytestmark = pytest.mark.slow
 
 
@@ -36,10 +38,9 @@ def effect_of(kind):
 @pytest.mark.parametrize("kind", [Plain, Struct, Model])
 @pytest.mark.parametrize("text", ["nan", "NaN", "-inf", "Infinity"])
 def test_a_handler_gets_no_number_that_is_not_finite(kind, text):
-    handler = effect_of(kind).handler()
     with pytest.raises(Permanent, match=r"would become the number .* at \$\.amounts\[1\]"):
-        handler(None, {"name": "a", "amounts": ["1", text]})
-    assert handler(None, {"name": text, "amounts": ["1"]}) == text
+        call(effect_of(kind), {"name": "a", "amounts": ["1", text]})
+    assert call(effect_of(kind), {"name": text, "amounts": ["1"]}) == text
 
 
 def test_a_decimal_that_is_not_finite_is_not_submitted():

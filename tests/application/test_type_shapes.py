@@ -69,6 +69,11 @@ def test_field_is_found_at_any_depth_and_no_key_or_value_is_shown(record, box):
         assert unknown(box[type_], {"inner": extra, "more": None}) == [f"inner.{path}currency", "more"]
 
 
+@pytest.mark.parametrize("box", [PlainBox, ModelBox])
+def test_a_renamed_field_is_found_in_an_optional_model(box):
+    assert unknown(box[Model | None], {"inner": {"cents": 5}}) == ["inner.cents"]
+
+
 @pytest.mark.parametrize("type_", [Any, object, int, dict, dict[str, Any], list[dict[str, int]], int | None])
 def test_type_that_keeps_everything_has_no_shapes(type_):
     assert shapes_of(type_) == []

@@ -16,7 +16,7 @@ from fencepost.base.values import InvalidValue, encode, parse
 from fencepost.client.command import converted
 from fencepost.testing.cluster.local import free_peer_addresses
 
-from ..embedded.effects import ENDED, taking
+from ..embedded.effects import ENDED, call, taking
 from ..waiting import eventually_async
 
 pydantic = pytest.importorskip("pydantic")
@@ -68,7 +68,7 @@ def test_a_model_reaches_the_handler_and_comes_back(type_, value, stored):
     echo = taking(type_, type_)
     assert echo.encode(value) == converted(Command("a", "r", "e", payload=value)).payload == encode(stored)
     assert echo._typed(stored) == value
-    assert echo.decode_result(encode(echo.handler()(None, stored))) == value
+    assert echo.decode_result(encode(call(echo, stored))) == value
 
 
 async def test_a_node_carries_models_to_a_handler_and_its_follow_up(tmp_path):
@@ -93,7 +93,7 @@ async def test_a_node_carries_models_to_a_handler_and_its_follow_up(tmp_path):
 
 def test_a_payload_that_its_model_rejects_is_retried():
     with pytest.raises(Retryable, match="amount"):
-        taking(Charge).handler()(None, STORED | {"amount": "much"})
+        call(taking(Charge), STORED | {"amount": "much"})
     with pytest.raises(CommandInvalid, match="it is a dict"):
         taking(Charge).encode(STORED)
 

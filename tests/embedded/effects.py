@@ -21,3 +21,8 @@ def taking(payload, result=Any, **options):
 
     echo.__annotations__ = {"value": payload, "return": result}
     return effect(echo, **options)
+
+
+def call(made, payload, *more):
+    """Call an effect's function with a payload of JSON values, converted as it is for a command."""
+    return made(None, made._typed(payload), *more)

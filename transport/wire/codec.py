@@ -14,8 +14,9 @@ from typing import Any, NamedTuple
 import msgspec
 
 from ...base.errors import FencepostError, FrameInvalid, Outcome, TransportError, all_errors
+from ...base.members import Path
 from ...base.principal import Certificate
-from ...base.values import ExactNumber, Path, parse
+from ...base.values import ExactNumber, parse
 from ...outbox.requests import Answer, ProposeRequest, SubmitRequest
 from ...raft.core import messages
 from ...raft.core.messages import InstallSnapshot, MachineMessage, Message

@@ -52,8 +52,7 @@ class Script:
         return [*range(0, self.end, self.end // POINTS_MAX + 1), self.end]
 
     def codecs(self, machine: Any) -> tuple[Codec[Any], Codec[Any]]:
-        own = (self.commands, self.results) if self.commands and self.results else codecs_of(machine)
-        return self.commands or own[0], self.results or own[1]
+        return codecs_of(machine, self.commands, self.results)
 
     @cached_property
     def _versions(self) -> list[int]:
