@@ -1,5 +1,6 @@
 """No text that the command line prints can act on a terminal, and data on a pipe stays exact."""
 
+import ast
 import io
 import json
 import re
@@ -11,6 +12,8 @@ import pytest
 from fencepost.base.errors import CommandFailed
 from fencepost.cli.demo.narrator import narrator_for
 from fencepost.cli.output import Renderer, ask
+
+from ..project.tree import ROOT
 
 FOREIGN = "Zoë\x1b[2J\x9b1m\r\n\x07\x7f\u202e[red]:bell:"
 SHOWN = r"Zoë\x1b[2J\x9b1m\r\n\x07\x7f\u202e[red]:bell:"
@@ -97,3 +100,35 @@ def test_a_question_is_escaped(monkeypatch, capsys):
     assert SHOWN in "".join(capsys.readouterr())
     with pytest.raises(click.Abort):
         ask("Again?")
+
+
+_WRITES = re.compile(
+    r"print|pprint|input|.*Console|click\.(s?echo.*|prompt|confirm|progressbar)|traceback\.print_.*|os\.write"
+    r"|sys\.(__)?std(out|err)(__)?(\.buffer)?\.write.*|.*\.print|_Verbatim|.*render\._(out|err)"
+)
+OTHER_WRITERS = {
+    "bulk/journal.py: os.write",  # To its file.
+    "demo/narrator.py: self._console.print",  # Above the live view. A test above shows that it escapes.
+    "demo/worker.py: print",  # JSON for the demo's own process.
+    "leading/child.py: os.write",  # To the watchdog's pipe.
+    "leading/watchdog.py: os.write",  # Likewise, in the other direction.
+}
+
+
+def writers(source):
+    """The functions that could print and that the source calls, or passes on."""
+    calls = [each for each in ast.walk(ast.parse(source)) if isinstance(each, ast.Call)]
+    passed = [each for call in calls for each in (*call.args, *(keyword.value for keyword in call.keywords))]
+    used = [*(call.func for call in calls), *passed]
+    return set(
+        filter(_WRITES.fullmatch, (ast.unparse(each) for each in used if isinstance(each, ast.Name | ast.Attribute)))
+    )
+
+
+@pytest.mark.slow
+def test_nothing_writes_around_the_renderer():
+    assert writers("print(1); sys.stderr.write(a); run(log=click.echo)") == {"print", "sys.stderr.write", "click.echo"}
+    folder = ROOT / "cli"
+    paths = set(folder.rglob("*.py")) - {folder / "output.py"}
+    found = {f"{path.relative_to(folder)}: {name}" for path in paths for name in writers(path.read_text())}
+    assert found == OTHER_WRITERS
