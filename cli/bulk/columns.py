@@ -165,12 +165,13 @@ class Untyped:
         return typed.value(cell) if (typed := self.likely) else cell
 
 
-def hidden_digits(line: int, name: str, cell: str) -> Doubt | None:
+def shown_otherwise(line: int, name: str, cell: Exact, kind: FieldKind) -> Doubt:
     """A sheet may show 33.33 for a third of 100. Its reader has approved the one, and its total is of the other."""
-    if not (isinstance(cell, Exact) and cell.shown):
-        return None
-    advice = f"for {cell}, pass {column_option(name, 'number')}; for {cell.shown}, use ROUND in the sheet"
-    return Doubt(f"{shown(name)} is {cell}, but the sheet shows {cell.shown}: {advice}", line=line)
+    problem, remedy = f"the sheet shows {cell.shown}", f"for {cell.shown}, use ROUND in the sheet"
+    if cell.unknown_format:
+        problem, remedy = f"its format {cell.unknown_format} may show something else", "or give it a usual format"
+    option = column_option(name, kind if kind in ("text", "integer") else "number")
+    return Doubt(f"{shown(name)} is {cell}, but {problem}: for {cell}, pass {option}; {remedy}", line=line)
 
 
 def _patterns(cells: Sequence[str]) -> list[str]:

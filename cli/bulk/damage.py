@@ -15,12 +15,16 @@ _OTHER_ERROR = re.compile(
 )
 
 
-class Uncalculated(str):
-    """A workbook's formula, whose value no spreadsheet has saved."""
+class Doubtful(str):
+    """A workbook's cell that may have another value than this."""
+
+    why: str
 
 
-class Merged(str):
-    """A workbook's empty cell, over which the sheet shows the value of a cell above."""
+def doubtful(text: str, why: str) -> Doubtful:
+    cell = Doubtful(text)
+    cell.why = why
+    return cell
 
 
 def may_be_damaged(text: str) -> bool:

@@ -1,9 +1,8 @@
 """Finds the header among the first rows of a table, and gives each column the name of its field."""
 
 import re
-from collections import Counter
 from collections.abc import Collection, Iterator
-from itertools import chain
+from itertools import chain, count, dropwhile
 from typing import NamedTuple
 
 from ...base.errors import CommandInvalid
@@ -14,6 +13,7 @@ from .layout import RESULT_COLUMNS, Doubt, TextRow
 _LABEL_ROWS_MAX = 20
 _TITLE_ROWS_MAX = 50_000
 _LINE_BREAK = re.compile(r"\s*[\r\n]\s*")
+_DIGIT = re.compile(r"\d")
 
 
 class Header(NamedTuple):
@@ -38,10 +38,35 @@ class Header(NamedTuple):
             spelling = {key: each for key, each in spelling.items() if key not in map(str.casefold, named)}
         else:
             spelling |= {each.casefold(): each for each in (*named, id_column)}
-        names = [each if each == id_column else spelling.get(each.casefold(), each) for each in cells]
-        if twice := next((name for name, count in Counter(names).items() if name and count > 1), ""):
-            raise Doubt(f"the CSV header has the column {shown(twice)} twice")
-        return names
+        return [each if each == id_column else spelling.get(each.casefold(), each) for each in cells]
+
+    def order_under(self, line: int, cells: list[str], *, is_decided: bool) -> list[int] | None:
+        """If the row is this header again, as in joined exports, where it has each of the columns.
+
+        Raises :class:`Doubt` if it is a header with other columns, unless the user has decided what the line is.
+        """
+        own, other = _keys(self.cells), _keys(cells)
+        # In a file of one column, ``ID`` may as well be a country.
+        if sorted(own) == sorted(other) and (any(own[:-1]) or self.cells[0] in tidied(cells)):
+            places = dict(zip(_by_name(self.cells), _by_name(cells), strict=True))
+            return [places[at] for at in range(len(own))]
+        names = {*own} - {""}
+        has_values = any(map(_DIGIT.search, {*other} - names))
+        if is_decided or not (names <= {*other} or (len(names.intersection(other)) > 1 and not has_values)):
+            return None
+        advice = "give all parts of the file the same columns, or submit each part as a file of its own"
+        problem = f"the row {shown(tidied(cells))} looks like a header, with other columns than line {self.line}"
+        raise Doubt(f"{problem}: {advice}; for a command, pass --keep-line {line}", line=line)
+
+
+def _keys(cells: list[str]) -> list[str]:
+    """The names up to the last one, in any letter case. A byte order mark within a file leaves the quotes on a name."""
+    return [each.strip('"').casefold() for each in dropwhile(lambda each: not each, tidied(cells[::-1]))][::-1]
+
+
+def _by_name(cells: list[str]) -> list[int]:
+    """The positions, sorted by name. The exact spelling tells ``ID`` from ``id`` in a header that has both."""
+    return [at for *_, at in sorted(zip(_keys(cells), tidied(cells), count(), strict=False))]
 
 
 def has_column(cells: list[str], name: str) -> bool:
@@ -72,13 +97,15 @@ def _below_labels(
 ) -> tuple[Header, Iterator[TextRow]]:
     """Look below a row such as ``ID,Remark`` for a header that spells the id exactly, which makes that row mere labels.
 
-    A row that fits the first and has ``id`` in some other column is data: that is also the code of a language.
+    A row that fits the first and has ``id`` in some other column is data: that is also the code of a language. And
+    if the two share more names and have rows between them, they are the headers of joined exports.
     """
     read: list[TextRow] = []
     at = [each.casefold() for each in header.cells].index(id_column.casefold())
     while id_column not in header.cells and rows_max and len(read) < 2 * _LABEL_ROWS_MAX and (row := next(rows, None)):
         cells = tidied(row[1])
-        if id_column in cells and not (len(cells) == len(header.cells) and cells[at] != id_column):
+        is_joined = len({*_keys(cells)} & {*_keys(header.cells)} - {""}) > 1 and any(any(each) for _, each in read)
+        if id_column in cells and not (is_joined or (len(cells) == len(header.cells) and cells[at] != id_column)):
             return Header([*header.above, (header.line, header.cells), *read], row[0], cells), rows
         read.append(row)
         rows_max -= any(cells)

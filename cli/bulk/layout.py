@@ -83,8 +83,8 @@ class Layout:
     """The rows up to and including the header, without the ``RESULT_COLUMNS``. Empty for JSON."""
     id_at: int = 0
     is_workbook: bool = False
-    hidden: set[int] = field(default_factory=set)
-    """The lines that a workbook hides, for example with a filter, or strikes through."""
+    hidden: dict[int, str] = field(default_factory=dict)
+    """For each line that a workbook may hide or strike through, how it does, and the remedy."""
     is_results_file: bool = False
     rows: dict[int, str | list[str]] | None = None
     """By line number, the JSON text or the cells of the rows that have been read. None without a results file."""

@@ -14,7 +14,7 @@ _CURRENCY_WORDS = """
 USD EUR GBP CHF JPY CNY INR CAD AUD NZD SEK NOK DKK PLN CZK HUF RON BRL MXN ZAR RUB TRY KRW SGD HKD
 kr Kr Fr Rs Rp Ft zł Kč lei 元 円 원
 """
-_CURRENCY = re.compile(rf"[A-Z]{{0,2}}[$¢£¤¥฿\u20a0-\u20c0]|(?:{'|'.join(_CURRENCY_WORDS.split())})\.?")
+CURRENCY = re.compile(rf"[A-Z]{{0,2}}[$¢£¤¥฿\u20a0-\u20c0]|(?:{'|'.join(_CURRENCY_WORDS.split())})\.?")
 _PLAIN = re.compile(r"\s*[-+]?(?=\.?\d)(\d*)(\.\d*)?([eE][-+]?\d+)?\s*", re.ASCII)
 _SIGNED = re.compile(r"([-+(]?) *([\d.,'][\d.,' ]*?)(?:[.,]--?|([Ee][-+]?\d+))? *([-)]?)")
 _SIGNS = {"": "", "+": "", "-": "-", "()": "-"}
@@ -37,6 +37,8 @@ class Exact(str):
     currency = ""
     shown = ""
     """What the sheet displays, if that is rounded."""
+    unknown_format = ""
+    """The cell's format, if that is not known to show the number as it is."""
 
 
 @lru_cache(maxsize=4096, typed=True)
@@ -50,7 +52,7 @@ def number_readings(cell: str) -> Readings:
         if len(fraction) == 4 and 0 < len(whole) <= 3 and whole[0] != "0" and not exponent:
             return {"point": cell, "comma": cell.strip().lstrip("+").replace(".", "")}
         return {"point": cell}
-    text = _CURRENCY.sub("", _simplified(cell), count=1).strip()
+    text = CURRENCY.sub("", _simplified(cell), count=1).strip()
     if not (found := _SIGNED.fullmatch(text)) or (sign := _SIGNS.get(found[1] + found[4])) is None:
         return {}
     return {
@@ -68,7 +70,7 @@ def integer_readings(cell: str) -> Readings:
 
 
 def currency_of(cell: str) -> str:
-    found = _CURRENCY.search(_simplified(cell))
+    found = CURRENCY.search(_simplified(cell))
     return found[0] if found else ""
 
 

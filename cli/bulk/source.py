@@ -34,7 +34,7 @@ class Source:
         self._sheet = None
         if self.is_file and os.pread(stream.fileno(), len(ZIP_START), self._start) == ZIP_START:
             self.layout = Layout("utf-8", codecs.BOM_UTF8, is_workbook=True)  # Excel needs the mark in the results.
-            self._sheet, self.layout.hidden = read_workbook(stream, reading.sheet, stack)
+            self._sheet, self.layout.hidden = read_workbook(stream, reading, stack)
         elif reading.sheet:
             raise UsageProblem("--sheet: only for a workbook that is given as @FILE; nothing was sent")
 
@@ -69,7 +69,7 @@ class Source:
             for number, record in found:
                 yield number, record
         except CommandInvalid as error:
-            yield number + 1, error
+            yield (isinstance(error, Doubt) and error.line) or number + 1, error
 
     def _table(self, header: Header, target: Target) -> Table:
         self.table = self.table or Table(header, self._fields, self._reading, target, self.layout, is_file=self.is_file)

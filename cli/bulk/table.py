@@ -6,16 +6,16 @@ A file is surveyed whole before any record is taken from it. A pipe is surveyed 
 from bisect import bisect
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
-from itertools import chain, repeat
+from itertools import repeat
 
 from ...base.errors import CommandInvalid
 from ...base.field_kinds import OTHERS, FieldKind
 from ...base.values import shown
-from .columns import Typed, Untyped, column_option, hidden_digits
-from .damage import Merged, Uncalculated, is_error_value, is_rounded, may_be_damaged
+from .columns import Typed, Untyped, column_option, shown_otherwise
+from .damage import Doubtful, is_error_value, is_rounded, may_be_damaged
 from .escapes import is_escaped, unescaped
 from .fields import NOT_UTF8, Fields, likeliest
-from .header import Header, tidied
+from .header import Header
 from .layout import (
     ID_COLUMN,
     RESULT_COLUMNS,
@@ -29,6 +29,7 @@ from .layout import (
     Skipped,
     TextRow,
 )
+from .numbers import Exact
 from .target import Target
 from .totals import SAMPLE_ROWS, Totals
 
@@ -64,7 +65,12 @@ class Table:
         )
         self._declared = self._declared_kinds(reading)
         kinds = {name: kind for name in self._positions if (kind := self._kind(name, fields, target))}
-        self._used = {self._positions[name] for name in kinds}
+        needed = {*map(fields.column, kinds), *named, *reading.kinds, *(names[at] for at in self._added)}
+        for name in (name for name, count in Counter(names).items() if name and count > 1):
+            if name in needed:
+                raise Doubt(f"the header has the column {shown(name)} twice; rename or delete one", line=header.line)
+            self._positions.pop(name)  # Neither is sent, so that nothing can ever take the wrong one.
+        self._used = {self._positions[name]: kind for name, kind in kinds.items()}
         self.amounts = {name: kind for name, kind in kinds.items() if name not in (fields.operation_id, fields.lane)}
         """The fields that may have amounts."""
         unknown = target.failure and f"the leader has not said what the effect takes it as ({target.failure})"
@@ -125,6 +131,8 @@ class Table:
             if self._totals.begin_adding():
                 for line, cells, _ in self._shaped(read()):
                     self._skipped_as(line, cells, is_new=True)
+        except Doubt as doubt:
+            return [doubt]
         except CommandInvalid as error:
             return [Doubt(error.message, line=self._line + 1)]
         self._totals.end()
@@ -170,22 +178,27 @@ class Table:
         return [each.name for each in found if each and each.formatted and (each.kind == "date") == dates]
 
     def _shaped(self, rows: Iterator[TextRow], gaps: dict[int, int] | None = None) -> Iterator[_Shaped]:
-        """The rows that are neither empty nor the header again, padded, and each with its own width."""
+        """The rows that are neither empty nor a header, padded and in the first header's order, with their widths."""
         gap, named, header = 0, self._named_width, self._header.cells[: self._named_width]
-        first_word = header[-1].split()[0]
+        names = {mark + name.casefold() for name in header if name for mark in ("", "\ufeff")}
+        decided = self._reading.skip_lines | self._reading.keep_lines
+        order = usual = [*range(named)]
         for line, cells in rows:
-            self._line = line
+            self._line, width = line, len(cells)
+            has_name = not names.isdisjoint(map(str.casefold, map(str.strip, cells)))
+            if has_name and (found := self._header.order_under(line, cells, is_decided=line in decided)):
+                order, cells = found, []
+            cells += [""] * (named - len(cells))
+            if order != usual:
+                cells[:named] = [cells[at] for at in order]
             if self._layout.is_workbook:  # No value can slip into another column there, so remarks beside are harmless.
-                cells[:] = (cell if name else "" for name, cell in zip(header, chain(cells, repeat("")), strict=False))
-            text = "".join(cells)
-            if not text.strip("\ufeff \t") or (first_word in text and tidied(cells[:named]) == header):
+                cells, width = [cell if name else "" for name, cell in zip(header, cells, strict=False)], named
+            if not "".join(cells).strip("\ufeff \t"):
                 gap += 1
                 continue
             if gap and gaps is not None:
                 gaps[line] = gap
-            gap, width = 0, len(cells)
-            if width < named:
-                cells += [""] * (named - width)
+            gap = 0
             yield line, list(map(unescaped, cells)) if self._layout.is_results_file else cells, width
 
     def _note_usual_width(self, width: int) -> None:
@@ -232,17 +245,15 @@ class Table:
         self._see_cells(lines, columns)
 
     def _see_cells(self, lines: Sequence[int], columns: Sequence[Sequence[str]]) -> None:
-        if line := min(self._layout.hidden.intersection(lines) - self._reading.keep_lines, default=0):
-            advice = f"restore or delete all such rows, or for this one pass --keep-line {line} or --skip-line {line}"
-            self._faults.setdefault(
-                -1, Doubt(f"this row is hidden, filtered out or struck through: {advice}", line=line)
-            )
+        if line := min((self._layout.hidden.keys() & lines) - self._reading.keep_lines, default=0):
+            advice = f"or for this one pass --keep-line {line} or --skip-line {line}"
+            self._faults.setdefault(-1, Doubt(f"this row {self._layout.hidden[line]}, {advice}", line=line))
         for at, column in self._columns:
             column.see(lines, columns[at])
         for at in self._positions.values():
             text = "".join(columns[at])
             is_odd = may_be_damaged(text) or "'" in text or not (text.isascii() or text.isprintable())
-            if is_odd or self._layout.is_workbook:
+            if is_odd or (self._layout.is_workbook and {*map(type, columns[at])} != {str}):
                 for doubt in filter(None, map(self._fault, lines, repeat(at), columns[at])):
                     self._faults.setdefault(at, doubt)
 
@@ -252,18 +263,18 @@ class Table:
             why = f"which is {NOT_UTF8}"
         elif is_rounded(cell):
             why = "which has lost its last digits in a spreadsheet; format the column as text, and enter them again"
-        elif type(cell) is Uncalculated and at in self._used:
-            why = "a formula without a saved value; recalculate the workbook in a spreadsheet, and save it"
-        elif type(cell) is Merged and at in self._used:
-            why = "because it is merged with the cell above; unmerge them, and give each row its own value"
+        elif type(cell) is Doubtful and at in self._used:
+            why = cell.why
         elif at not in self._used or declared == "text":
             return None
         elif is_error_value(cell):
             why = f"which is a spreadsheet's error; correct the cell{self._as_it_is(at)}"
         elif is_escaped(cell) and not self._layout.is_results_file:
             why = f"as in a results file: for {cell[1:]}, remove the apostrophe{self._as_it_is(at)}"
+        elif type(cell) is Exact and (cell.shown or cell.unknown_format) and not declared:
+            return shown_otherwise(line, name, cell, self._used[at])
         else:
-            return None if declared else hidden_digits(line, name, cell)
+            return None
         return Doubt(f"{shown(name)} is {shown(cell.encode(errors='replace').decode())}, {why}", line=line)
 
     def _as_it_is(self, at: int) -> str:

@@ -30,8 +30,9 @@ kokku toplam jumlah tổng итого итог всего сумма разом 
 _SUM_WORDS = frozenset(unicodedata.normalize("NFKC", _WORDS).casefold().split())
 _LABEL_WORDS = _SUM_WORDS | {"grand", "sub", "général", "general", "amount"}
 _PUNCTUATION = str.maketrans(dict.fromkeys(":;,.*=()[]", " "))
-_DIGIT = re.compile(r"\d")
+_DIGIT, _ONLY_WORDS = re.compile(r"\d"), re.compile(r"\W*+[^\W\d]\D*")
 _WITHOUT_DIGIT = re.compile(r"\0[^\d\0]*+\0")
+_HEADING = "another header: submit the rows below it as a file of their own, or if their columns are the same"
 _EDGE_ROWS, _DOUBTS_MAX = 3, 10
 
 
@@ -43,6 +44,8 @@ class _Signs(NamedTuple):
     """Whether the id itself marks the row, so that it can be skipped."""
     is_doubtful: bool = False
     """Whether the row is a doubt whatever its amount, unless many are like it. A total may be stale or filtered."""
+    is_heading: bool = False
+    """Whether the row has words for its id and all its amounts, like a header in another language."""
 
     @property
     def number(self) -> int:
@@ -169,7 +172,8 @@ class Totals:
         is_odd |= is_label and self._is_pipe and not self._sample  # There is no row to compare it with yet.
         if is_label or (label and is_odd):  # With a payee, it takes the right amount too to skip the row.
             return _Signs(True, is_odd, gaps > 0 and (is_bare or not is_odd), True)
-        return _Signs(label or bool(mentions), is_odd, gaps > 0, False, label or (is_odd and gaps > 0))
+        is_heading = is_odd and bool(self._amounts) and all(_ONLY_WORDS.fullmatch(cells[at]) for at in self._amounts)
+        return _Signs(label or bool(mentions), is_odd, gaps > 0, False, label or (is_odd and gaps > 0), is_heading)
 
     def _texts(self, cells: Sequence[str]) -> Iterator[str]:
         return (cells[at].strip() for at in self._others if at not in self._amounts)
@@ -225,13 +229,14 @@ class Totals:
 
     def doubts(self) -> Iterator[Doubt]:
         for signs, group in self._groups.items():
-            if signs.is_doubtful and group.count <= _DOUBTS_MAX:
+            if signs.is_heading or (signs.is_doubtful and group.count <= _DOUBTS_MAX):
                 rows = {row.line: row.name for row in group.first}
             else:  # Among many rows of one kind, some equal a sum by chance.
                 rows = group.doubtful if signs.is_left_out or 2 * group.adding_up >= group.count else {}
             for line, name in list(rows.items())[:_DOUBTS_MAX]:
-                advice = f"for a total, pass --skip-line {line}; for a command, pass --keep-line {line}"
-                yield Doubt(f"the row {shown(name)} may be a total: {advice}", line=line)
+                advice = f"pass --skip-line {line}; for a command, pass --keep-line {line}"
+                what = _HEADING if signs.is_heading else "a total: for a total"
+                yield Doubt(f"the row {shown(name)} may be {what}, {advice}", line=line)
 
 
 def _words(text: str) -> list[str]:
