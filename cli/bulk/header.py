@@ -13,7 +13,7 @@ from .layout import RESULT_COLUMNS, Doubt, TextRow
 _LABEL_ROWS_MAX = 20
 _TITLE_ROWS_MAX = 50_000
 _LINE_BREAK = re.compile(r"\s*[\r\n]\s*")
-_DIGIT = re.compile(r"\d")
+_DIGIT, _SEPARATOR = re.compile(r"\d"), re.compile(r"[,;\t|]")
 
 
 class Header(NamedTuple):
@@ -43,18 +43,18 @@ class Header(NamedTuple):
     def order_under(self, line: int, cells: list[str], *, is_decided: bool) -> list[int] | None:
         """If the row is this header again, as in joined exports, where it has each of the columns.
 
-        Raises :class:`Doubt` if it is a header with other columns, unless the user has decided what the line is.
+        Raises :class:`Doubt` if it is a header with other columns or separators, unless the line is decided.
         """
         own, other = _keys(self.cells), _keys(cells)
         # In a file of one column, ``ID`` may as well be a country.
         if sorted(own) == sorted(other) and (any(own[:-1]) or self.cells[0] in tidied(cells)):
             places = dict(zip(_by_name(self.cells), _by_name(cells), strict=True))
             return [places[at] for at in range(len(own))]
-        names = {*own} - {""}
+        names, other = {*own} - {""}, _keys(_SEPARATOR.split(cells[0])) if len(cells) == 1 else other
         has_values = any(map(_DIGIT.search, {*other} - names))
         if is_decided or not (names <= {*other} or (len(names.intersection(other)) > 1 and not has_values)):
             return None
-        advice = "give all parts of the file the same columns, or submit each part as a file of its own"
+        advice = "give all parts of the file the same columns and separator, or submit each part as a file of its own"
         problem = f"the row {shown(tidied(cells))} looks like a header, with other columns than line {self.line}"
         raise Doubt(f"{problem}: {advice}; for a command, pass --keep-line {line}", line=line)
 

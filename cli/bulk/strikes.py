@@ -19,6 +19,11 @@ def is_on(element: Element | None, attribute: str, default: str = "0") -> bool:
     return element is not None and element.get(attribute, default) not in ("0", "false")
 
 
+def listed(styles: Element, name: str) -> list[Element]:
+    """The entries of a list of styles. Some programs wrap one in a choice between their own form and the usual one."""
+    return [next(each.iterfind("{*}Fallback/*"), each) for each in styles.iterfind(f"{{*}}{name}/*")]
+
+
 def is_plain_style(*parts: Element) -> bool:
     """Whether a font, a border and the like show a value, and draw no line through it."""
     return all(
@@ -52,26 +57,18 @@ class Rule(NamedTuple):
 
 
 def rules_of(sheet: Element, tables: list[Element], styles: Element) -> Iterator[Rule]:
-    shared = styles.findall("{*}dxfs/{*}dxf")
-
-    def is_unusual(style_id: str | None) -> bool:
-        return (
-            style_id is not None and int(style_id) in range(len(shared)) and not is_plain_style(*shared[int(style_id)])
-        )
-
+    unusual = {str(at) for at, each in enumerate(listed(styles, "dxfs")) if not is_plain_style(*each)}
     # A rule in Excel's newer form, as for one that reads another sheet, contains its style and its range.
     for group in sheet.iterfind(".//{*}conditionalFormatting"):
         areas = (group.get("sqref") or group.findtext("{*}sqref", "")).split()
         for rule in group.iterfind("{*}cfRule"):
-            if is_unusual(rule.get("dxfId")) or not is_plain_style(*rule.iterfind("{*}dxf/*")):
-                yield from (Rule(*_bounds(area), _test(rule, areas)) for area in areas)
+            if rule.get("dxfId") in unusual or not is_plain_style(*rule.iterfind("{*}dxf/*")):
+                test = _test(rule, areas)
+                yield from (Rule(*_bounds(area), test) for area in areas)
     for table in tables:
         names = {each.get("name") for each in table.iterfind("{*}tableStyleInfo")}
-        own = (each for each in styles.iterfind("{*}tableStyles/*") if each.get("name") in names)
-        style_ids = [part.get("dxfId") for each in own for part in each] + [
-            each.get("dataDxfId") for each in table.iter()
-        ]
-        if any(map(is_unusual, style_ids)):
+        parts = (part for each in listed(styles, "tableStyles") if each.get("name") in names for part in each)
+        if unusual & {each.get("dxfId", each.get("dataDxfId")) for each in (*parts, *table.iter())}:
             yield Rule(*_bounds(table.attrib["ref"]))
 
 
@@ -92,5 +89,5 @@ def _test(rule: Element, areas: list[str]) -> tuple[int, set[str], bool] | None:
     is_one_column = all(each == slice(columns.start, columns.start + 1) for each, _ in bounds)
     if not (int(line) == lines.start == min(each.start for _, each in bounds) and (is_fixed or is_one_column)):
         return None
-    texts = {"false", ""} if truth == "FALSE" or not comparison else {(word or truth).casefold()}
+    texts = {"false", ""} if truth == "FALSE" else {(word or truth).casefold()} if comparison else {"false", "", "0"}
     return column_index_from_string(column) - 1, texts, comparison == "="

@@ -185,8 +185,8 @@ class Table:
         order = usual = [*range(named)]
         for line, cells in rows:
             self._line, width = line, len(cells)
-            has_name = not names.isdisjoint(map(str.casefold, map(str.strip, cells)))
-            if has_name and (found := self._header.order_under(line, cells, is_decided=line in decided)):
+            may_be_header = width == 1 < named or not names.isdisjoint(map(str.casefold, map(str.strip, cells)))
+            if may_be_header and (found := self._header.order_under(line, cells, is_decided=line in decided)):
                 order, cells = found, []
             cells += [""] * (named - len(cells))
             if order != usual:

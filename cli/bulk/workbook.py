@@ -21,7 +21,7 @@ from ...base.errors import CommandInvalid
 from .cell_formats import built_in, date_text, number_text, shows_text
 from .damage import doubtful
 from .layout import Reading, TextRow
-from .strikes import is_on, is_plain_style, rules_of
+from .strikes import is_on, is_plain_style, listed, rules_of
 
 UNPACKED_BYTES_MAX = 256 << 20
 _HEIGHT_MIN_POINTS = 4
@@ -101,16 +101,16 @@ class _Book:
         self.namespace = self._root.tag.removesuffix("workbook")
         self.epoch = MAC_EPOCH if is_on(self._root.find("{*}workbookPr"), "date1904") else WINDOWS_EPOCH
         self.styles = styles = next(iter(self.parts(self._path, "styles")), Element("styleSheet"))
-        patterns = {each.get("numFmtId"): each.get("formatCode", "") for each in styles.iterfind("{*}numFmts/*")}
+        patterns = {each.get("numFmtId"): each.get("formatCode", "") for each in listed(styles, "numFmts")}
         self.patterns: dict[str | None, str] = {}
         """By the number of a cell's style, its number format."""
         self.striking: set[str | None] = set()
         """The numbers of the styles that are not plain."""
         fonts, borders = (
-            {str(at) for at, each in enumerate(styles.iterfind(f"{{*}}{name}/*")) if not is_plain_style(each)}
+            {str(at) for at, each in enumerate(listed(styles, name)) if not is_plain_style(each)}
             for name in ("fonts", "borders")
         )
-        for at, style in enumerate(styles.iterfind("{*}cellXfs/{*}xf")):
+        for at, style in enumerate(listed(styles, "cellXfs")):
             self.patterns[str(at)] = patterns.get(number := style.get("numFmtId", "0"), built_in(int(number)))
             if style.get("fontId", "0") in fonts or style.get("borderId", "0") in borders:
                 self.striking.add(str(at))
@@ -123,8 +123,8 @@ class _Book:
     def related(self, path: str, kind: str) -> dict[str | None, str]:
         """By their ids, the paths of the parts of this kind that a part refers to."""
         name = get_rels_path(path)  # type: ignore[no-untyped-call]  # Its stub has no types.
-        links = get_dependents(self.archive, name) if name in self.archive.namelist() else ()
-        return {each.Id: each.Target for each in links if each.Type.endswith(f"/{kind}")}
+        links = get_dependents(self.archive, name) if name in (names := self.archive.namelist()) else ()
+        return {each.Id: each.Target for each in links if each.Type.endswith(f"/{kind}") and each.Target in names}
 
     def parts(self, path: str, kind: str) -> list[Element]:
         return [fromstring(self.archive.read(each)) for each in self.related(path, kind).values()]

@@ -56,6 +56,7 @@ def test_a_first_export_in_capitals_is_not_taken_for_titles():
         ["id,cents,account,note 1", "S-1,900,77881234,late"],
         ["id,currency,cents,account", "S-1,EUR,900,77881234"],
         ["id,cents", "S-1,900"],
+        ["id;account;cents", "S-1;7,7;9,00"],
         ["Reference,Cents,Account", "S-1,900,77881234"],
         [",id,cents,account", ",S-1,900,77881234"],
     ],

@@ -172,6 +172,17 @@ def test_the_usual_formats_of_dates_are_plain(pattern):
     assert cell(46418, pattern, "date").column("v") == ["2027-01-31"]
 
 
+def test_a_style_in_a_program_s_own_form_is_read_in_its_usual_one():
+    wrapped = rb"<AlternateContent><Choice><own/></Choice><Fallback>\g<0></Fallback></AlternateContent>"
+    data = rewritten(with_built_in(46418, 31), b'<font>.*?</font>|<xf numFmtId="31"[^>]*/>', wrapped)
+    assert read(data).column("v") == ["2027-01-31"]
+
+
+def test_a_link_to_a_part_that_the_writer_has_left_out_does_no_harm():
+    link = b'<Relationship Id="texts" Target="texts.xml" Type="http://example.org/sharedStrings"/></Relationships>'
+    assert read(rewritten(workbook([["id"], ["a"]]), b"</Relationships>", link)).column("id") == ["a"]
+
+
 def test_dates_count_from_1904_if_the_workbook_says_so():
     data = rewritten(with_built_in(46418 - 1462, 31), b"<workbookPr ?/>", b'<workbookPr date1904="true"/>')
     assert read(data).column("v") == ["2027-01-31"]
@@ -277,7 +288,7 @@ STRIKES = {
     "rule for the others": lambda: striking('$C1 <> "open"', "A1:A9 C1:C9"),
     "rule in one column": lambda: striking('C2="void"', "A2:A9"),
     "rule for a value": lambda: with_rule(CellIsRule("equal", ['"void"'], font=STRUCK), "C2:C9"),
-    "check box": lambda: striking("$C2", rows=[ROWS[0], ["r1", 5, False], ["r2", 0, True], ["r3", 9]]),
+    "check box": lambda: striking("$C2", rows=[ROWS[0], ["r1", 5, False], ["r2", 0, True], ["r3", 9, 0]]),
     "truth value": lambda: striking("$C2=FALSE()", rows=[ROWS[0], ["r1", 5, True], ["r2", 0], ["r3", 9, True]]),
     "newer rule": with_newer_rule,
     "closed group": lambda: rewritten(with_row(3, outlineLevel=1), b'<row r="4"', b'<row r="4" collapsed="1"'),
