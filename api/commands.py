@@ -143,6 +143,7 @@ class CommandPage(QueryReply):
     commands: list[CommandSummary]
     next_after: int
     brief: list[BriefCommand] | UnsetType = UNSET
+    counts: dict[str, int] | UnsetType = UNSET
 
 
 @method("command.list", READ, Consistency.LINEARIZABLE)
@@ -150,8 +151,10 @@ class ListCommands(Query[CommandPage], kw_only=True):
     """List commands. `search` matches a substring of the id and `error` a substring of the error, ignoring case.
 
     `since_ns` (inclusive) and `until_ns` (exclusive) limit the time of submission. `scheduled` selects or leaves out
-    the commands that are not due yet. With `brief`, the commands are in the reply's `brief`. `prefix` matches
-    the beginning of the id.
+    the commands that are not due yet. `prefix` matches the beginning of the id.
+
+    With `brief`, the commands are in the reply's `brief`. With `count`, the reply has only the `counts` of the page's
+    commands by state, and how many of them are `scheduled` or `replaced`. Version 0.9 ignores `count`.
     """
 
     state: CommandState | None = None
@@ -169,6 +172,7 @@ class ListCommands(Query[CommandPage], kw_only=True):
     scheduled: bool | None = None
     prefix: str = ""
     brief: bool = False
+    count: bool = False
 
     @property
     def wanted_states(self) -> tuple[CommandState, ...]:

@@ -1,6 +1,7 @@
 """A node's read-only queries."""
 
 import os
+from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
@@ -333,6 +334,7 @@ class NodeQueries:
         given = {name: getattr(request, name) for name in _FILTERS}
         wanted = Filter(states=request.wanted_states, now_ns=self.now_ns(), **given)
         found: list[CommandRecord] = []
+        counts = Counter[str]()
         next_after = last = size = spent = 0
         for index, command, cost in scan(
             self.machine, wanted, request.after_index, newest_first=request.order == "newest"
@@ -341,11 +343,19 @@ class NodeQueries:
                 next_after = last
                 break
             last, spent = index, spent + cost
-            if command is not None:
+            if command is not None and request.count:
+                counts[command.state] += 1
+                if command.state is CommandState.FAILED and replaced_by(command):
+                    counts["replaced"] += 1
+                elif command.not_before_ns and is_scheduled(command, wanted.now_ns):
+                    counts["scheduled"] += 1
+            elif command is not None:
                 found.append(command)
                 size += len(command.result) + len(command.error)
                 if is_follow_up_id(command.operation_id):
                     size += len(command.payload) // 16  # Its summary has to parse the payload.
+        if request.count:
+            return CommandPage([], next_after, counts=dict(counts))
         if request.brief:
             return CommandPage([], next_after, list(map(self._brief, found)))
         return CommandPage(list(map(self._summary, found)), next_after)

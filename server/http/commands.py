@@ -2,7 +2,7 @@
 
 import asyncio
 import re
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import AsyncIterator
 from contextlib import suppress
 from datetime import datetime
@@ -111,6 +111,7 @@ class CommandList(QueryReply):
 
     commands: list[api.CommandSummary]
     next_cursor: str | None
+    counts: dict[str, int] | UnsetType = UNSET
 
 
 Cursor = Annotated[str, Meta(pattern="^[0-9]{1,18}$", description="A page's next_cursor.")]
@@ -136,6 +137,7 @@ class ListQuery(ReadQuery, frozen=True):
     since: Annotated[QueryTime, Meta(description="Submitted at this time or later.")] | None = None
     until: Annotated[QueryTime, Meta(description="Submitted before this time.")] | None = None
     scheduled: Annotated[bool, Meta(description="Only, or without, commands that are not due yet.")] | UnsetType = UNSET
+    count: Annotated[bool, Meta(description="Give each page's `counts` by state, and no commands.")] = False
     order: Literal["oldest", "newest"] = "oldest"
     limit: Annotated[int, Meta(ge=1, le=api.LIST_LIMIT_MAX)] = 100
     cursor: Cursor | None = None
@@ -304,9 +306,11 @@ async def list_commands(call: ApiRequest) -> Any:
     named: dict[str, Any] = {"state": None, "states": query.state, "after_index": query.cursor, **times}
     # The query has UNSET in place of None, because msgspec would accept "null" for None.
     named["scheduled"] = None if query.scheduled is UNSET else query.scheduled
-    request = api.ListCommands.parse(await call.parameters() | named)
-    page = await call.session.ask(request)
+    page = await call.session.ask(api.ListCommands.parse(await call.parameters() | named))
     cursor = str(page.next_after) if page.next_after else None
+    if query.count:  # A leader of release 0.9.0 lists the commands instead.
+        counts = page.counts or dict(Counter[str](each.state for each in page.commands))
+        return CommandList([], cursor, counts, read=page.read)
     return CommandList(page.commands, cursor, read=page.read)
 
 

@@ -1,6 +1,6 @@
 // Buttons that change something. Each opens a confirmation that says what will happen.
 
-import { h, problem, update } from "./dom.js";
+import { h, holdFocus, problem, update } from "./dom.js";
 
 const TOAST_MS = 6000;
 const dialog = document.querySelector("dialog");
@@ -43,9 +43,11 @@ function confirm({ label, question, consequence, send, done, fields, caveats }) 
       else announce(`${label}: ${error.message}`);
     }
     submit.disabled = back.disabled = false;
+    back.focus(); // A disabled button has lost the focus. This does nothing if the form is no longer shown.
     dispatchEvent(new Event("changed"));
   }
 
+  dialog.onclose = holdFocus();
   dialog.replaceChildren(form);
   dialog.showModal();
 }

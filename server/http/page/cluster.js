@@ -2,6 +2,7 @@
 
 import { action } from "./actions.js";
 import { post } from "./api.js";
+import { failures } from "./counts.js";
 import {
   badge, code, count, duration, facts, h, href, muted, plural, rate, section, shorten, sum, table, token,
 } from "./dom.js";
@@ -9,7 +10,6 @@ import { lag } from "./health.js";
 import { hold, loadPreview } from "./hold.js";
 import { log } from "./log.js";
 import { loadMachine, machine } from "./machine.js";
-import { failures } from "./replaced.js";
 import { resources, sources } from "./resources.js";
 import { lanes, leaderships, loadEvents, recentEvents } from "./timeline.js";
 

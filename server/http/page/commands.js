@@ -1,11 +1,11 @@
 // The list of commands: counts by state, filters, and a selection for bulk actions.
 
 import { LIST_ROWS_MAX, getCommands } from "./api.js";
+import { counted, failures } from "./counts.js";
 import { ACTIVE, DECIDABLE } from "./decisions.js";
 import {
   STATE_TONES, code, commandLink, count, duration, empty, h, href, link, muted, shorten, stateBadge, sum, table, time,
 } from "./dom.js";
-import { failures } from "./replaced.js";
 import { checkbox, selectionControls } from "./selection.js";
 
 const PAGE_ROWS = 50;
@@ -17,15 +17,14 @@ const GROUPS = new Map([
 ]);
 const RECENT_MINUTES = { "5 minutes": 5, hour: 60, day: 1440 };
 
+// A pasted id often has spaces around it. An id that really has them also contains the rest.
+const queryOf = ({ prefix, search, resource, effect, lane, error, since, until }) =>
+  ({ prefix, search: search?.trim() || search, resource, effect, lane, error, since, until });
+
 /** Without a state among the filters, this lists the states in `otherwise`, or else all. */
-async function find(cluster, filters, cursor, limit, otherwise) {
-  const { prefix, search, state, resource, effect, lane, error, since, until } = filters;
-  const query = {
-    // A pasted id often has spaces around it. An id that really has them also contains the rest.
-    prefix, search: search?.trim() || search, resource, effect, lane, error, since, until,
-    state: state || otherwise, order: "newest", consistency: cluster.consistency, ...GROUPS.get(state),
-  };
-  const page = await getCommands("commands", query, cursor, limit);
+async function find(cluster, { state, ...filters }, cursor, limit, otherwise) {
+  const query = { ...queryOf(filters), state: state || otherwise, order: "newest", consistency: cluster.consistency };
+  const page = await getCommands("commands", { ...query, ...GROUPS.get(state) }, cursor, limit);
   for (const row of page.rows) row.incarnation = cluster.best.incarnation;
   return page;
 }
@@ -50,7 +49,7 @@ export const commandsView = {
     const findMore = (after) => find(cluster, used, after, LIST_ROWS_MAX, DECIDABLE);
     return [
       h("h1", "Commands"),
-      stateCounts(cluster, filters),
+      stateCounts(cluster, filters, !isOutdated && used),
       filterForm(cluster, filters),
       h("small", used.prefix !== filters.prefix && "No match has the spaces that you typed, so they are ignored."),
       page && [
@@ -65,29 +64,33 @@ export const commandsView = {
   },
 };
 
-function stateCounts(cluster, { state = "", ...filters }) {
-  const { resources, held } = cluster;
-  const shown = resources.filter((each) => each.name === (filters.resource ?? each.name));
-  const counted = shown.map((each) => each.states);
-  const scheduled = sum(shown, "scheduled");
-  const known = counted.length > 0;
-  const { open, replaced } = failures(cluster, shown);
+/** Without further filters, the status has the counts. `used` is false until the list has been loaded with them. */
+function countsFor(cluster, { resource, ...further }, used) {
+  if (Object.values(queryOf(further)).some(Boolean)) return used ? counted(cluster, queryOf(used)) : {};
+  const shown = cluster.resources.filter(({ name }) => name === (resource ?? name));
+  const byState = Object.keys(STATE_TONES).map((state) => [state, sum(shown.map((each) => each.states), state)]);
+  const counts = { ...Object.fromEntries(byState), scheduled: sum(shown, "scheduled"), ...failures(cluster, resource) };
+  return { counts: shown.length ? counts : null, isComplete: true };
+}
+
+function stateCounts(cluster, { state = "", ...filters }, used) {
+  const { counts, isComplete } = countsFor(cluster, filters, used);
+  const { scheduled = 0, replaced = 0 } = counts ?? {};
   const tab = (name, states, extra = 0) => {
-    const total = known ? states.reduce((all, each) => all + sum(counted, each), extra) : null;
+    const total = counts && states.reduce((all, each) => all + (counts[each] ?? 0), extra);
     const address = href("commands", name ? { ...filters, state: name } : filters);
-    const isFailed = name === "failed";
-    return h(`a.card.${(isFailed ? open : total) ? STATE_TONES[name] ?? "" : ""}`,
+    const settled = name === "failed" ? replaced : 0;
+    return h(`a.card.${total > settled ? STATE_TONES[name] ?? "" : ""}`,
       { href: address, "aria-current": name === state && "true" },
-      h("b", count(total)), " ", muted(name || "all", isFailed && replaced > 0 && ` (${count(replaced)} replaced)`));
+      h("b", count(total), counts && !isComplete && "+"), " ",
+      muted(name || "all", settled > 0 && ` (${count(settled)} replaced)`));
   };
   const states = Object.keys(STATE_TONES);
   return h("div",
-    h("div.counts", { role: "group", "aria-label": "State" },
+    h("div.counts", { role: "group", "aria-label": "State", "aria-busy": !isComplete && "true" },
       tab("", states), tab("pending", PENDING, -scheduled), scheduled > 0 && tab("scheduled", [], scheduled),
       states.map((each) => tab(each, [each]))),
-    Object.keys(filters).some((name) => name !== "resource")
-      && h("small", "These counts ignore every filter except the resource."),
-    held && h("small", "These counts leave out what waits in the sources."));
+    cluster.held && h("small", "These counts leave out what waits in the sources."));
 }
 
 /** The value of a datetime-local field. The address holds UTC, so that a link means the same to everyone. */

@@ -50,6 +50,22 @@ function updateElement(node, next) {
   update(node, [...next.childNodes]);
 }
 
+/**
+ * Returns a function to call after a change. If the focused control has gone by then, the focus moves to the nearest
+ * one that is left. Otherwise the keyboard would start again at the top of the page.
+ */
+export function holdFocus() {
+  const main = document.querySelector("main");
+  const controls = [...main.querySelectorAll("a, button, input, select, summary")];
+  const after = controls.indexOf(document.activeElement) + 1;
+  const isKept = () => main.contains(document.activeElement) && !document.activeElement.disabled;
+  return () => {
+    for (const each of after ? [...controls.slice(0, after).reverse(), ...controls.slice(after), main] : []) {
+      if (!isKept()) each.focus({ preventScroll: true });
+    }
+  };
+}
+
 export const muted = (...children) => h("span.muted", children);
 export const code = (text) => (text ? h("code", text) : null);
 export const badge = (text, tone = "") => h(`span.badge.${tone}`, text);

@@ -1,5 +1,6 @@
 // What the nodes' statuses add up to: the leader, and everything that needs attention.
 
+import { get, segment } from "./api.js";
 import { code, commandLink, count, h, link, muted, plural, shorten } from "./dom.js";
 
 /** Worst first. */
@@ -19,7 +20,27 @@ const SUBJECTS = {
   delivery: "Delivery ",
 };
 const OF_LOG = ["log", "cursor", "delivery"];
+const ERRORS_READ_MAX = 10;
 const isHalt = ({ cause, severity }) => cause === "disagreement" && severity === "failing";
+
+/**
+ * A finding also reaches logs and probes, so it has only the code of an error. This adds the `error` itself, with
+ * requests that the node answers only if the viewer may read it.
+ */
+export async function readErrors(findings) {
+  const read = async ({ command, cause }) => {
+    if (command) return get(`commands/${segment(command)}`, { consistency: "stale" });
+    const { abandoned, failed_migration: migration } = (await get("machine")).findings;
+    return cause === "abandoned" ? abandoned.at(-1) : migration;
+  };
+  const quoting = findings.filter((each) => each.command || ["abandoned", "migration-failed"].includes(each.cause));
+  await Promise.allSettled(quoting.slice(0, ERRORS_READ_MAX).map(async (each) => {
+    each.error = (await read(each)).error;
+  }));
+}
+
+/** The word stands for an error that has no code. */
+const withoutGap = (message) => message?.replace(/(; its last error)?: withheld$/, "");
 
 /**
  * Adds `up`, `leader` (a status, if it holds its lease), `best` (the best informed status), the lists `resources` and
@@ -33,9 +54,9 @@ export function assess(body) {
   const supersedes = (other, node) => other.term > node.term && !node.history?.conflicts?.[other.node_id];
   const leader = up.find((node) => node.confirmed && !up.some((other) => supersedes(other, node)));
   const best = leader ?? up[0];
-  const held = body.findings.some((each) => each.cause === "held");
+  const held = body.findings.some((each) => each.subject === "cluster" && each.cause === "held");
   const [resources, sources] = [best.resources, best.sources ?? {}]
-    .map((each) => withHealth(each, leader, body.findings.filter(isHalt), held));
+    .map((each) => withHealth(each, leader, body.findings, held));
   // The leader may lack the log, as it may lack any machine.
   const log = best.log ?? up.find((node) => node.log)?.log;
   const cluster = { ...body, nodes, up, leader, best, resources, sources, log, held, found: body.findings };
@@ -51,18 +72,19 @@ export function assess(body) {
 }
 
 /** Resources or sources as a list, worst first. Each has a `name` and a `health`. */
-function withHealth(byName, leader, halts, held) {
+function withHealth(byName, leader, findings, held) {
   const rank = ({ health }) => Object.keys(HEALTH_TONES).indexOf(health.state);
   // A held cluster has called nothing, so it has no readings.
-  const health = (each) => (held && !each.pause ? { state: "held" } : healthOf(each, leader, halts));
+  const health = (each) => (held && !each.pause ? { state: "held" } : healthOf(each, leader, findings));
   return Object.entries(byName).map(([name, each]) => ({ ...each, name, health: health(each) }))
     .sort((a, b) => rank(a) - rank(b) || a.name.localeCompare(b.name));
 }
 
-function healthOf({ health, pause, activation, state = activation, last_error }, leader, halts) {
+function healthOf({ health, pause, activation, state = activation, last_error }, leader, findings) {
   if (pause) return { ...health, state: "paused", since_ns: pause.since_ns };
   // The list of findings explains a halt once.
-  if (halts.some((each) => each.message === health?.last_error)) health = { ...health, last_error: "" };
+  const repeated = findings.find((each) => each.message === health?.last_error);
+  if (repeated) health = { ...health, repeated, last_error: isHalt(repeated) ? "" : withoutGap(repeated.message) };
   if (health) return { ...health, stale: health.stale || !leader };
   // Only a leader takes readings.
   return { state: state === "unavailable" ? "failing" : "unknown", last_error };
@@ -81,27 +103,31 @@ function* answers({ nodes, leader, findings }) {
 
 /** The node has made the findings. The page only gives them links. */
 function* healthFindings({ leader, findings, resources, sources }) {
-  for (const { subject, name, severity, cause, message, remedy, command, echo } of findings) {
-    if (cause === "starting" || echo) continue;
+  for (const finding of findings.filter((each) => each.cause !== "starting" && !each.echo)) {
+    const { subject, name, severity, cause, remedy, command } = finding;
+    const message = withoutGap(finding.message);
     const who = [SUBJECTS[subject],
       subject === "resource" && cause === "undefined" ? link(name, "commands", { resource: name }) : code(name)];
     const card = { resource: resources, source: sources }[subject]?.find((each) => each.name === name);
+    const isOnCard = card?.health.repeated?.message === finding.message;
+    // The status has the errors of a resource's calls and of a source's rows.
+    const ofCard = cause === "errors" && (card?.refused_rows?.[0]?.error ?? (!isOnCard && card?.health.last_error));
+    const error = (finding.error || ofCard) && h("small.error", shorten(finding.error || ofCard));
     const list = (text) => [who, " has ", link(text, "commands", { resource: name, state: cause }), "."];
     const show = command && [" ", link("Show the command", "command", { id: command })];
     const next = remedy && [muted(" Next step: "), remedy];
     const losses = [" ", link("List the losses", "losses", {})];
-    if (isHalt({ cause, severity })) yield [h("b", "The cluster has halted: "), `${message}.`, next];
+    if (isHalt(finding)) yield [h("b", "The cluster has halted: "), `${message}.`, next];
     // A remedy can quote a name, whose spaces must survive being copied.
-    else if (OF_LOG.includes(subject)) yield [who, `: ${message}.`, show, h("span.verbatim", next)];
-    else if (cause === "held") yield [who, `: ${message}.`, next];
-    else if (cause === "lost-effects") yield [who, `: ${message}.`, losses, remedy.includes("delivery ") && next];
-    else if (cause === "disagreement" && remedy.includes("cluster losses")) yield [who, `: ${message}.`, losses];
+    else if (OF_LOG.includes(subject)) yield [who, `: ${message}.`, show, h("span.verbatim", next), error];
+    else if (cause === "held") yield [who, `: ${message}.`, next, error];
+    else if (cause === "lost-effects" || cause === "disagreement") yield [who, `: ${message}.`, losses, next];
     else if (cause === "in-doubt") yield list(card ? `${plural(card.in_doubt, "command")} in doubt` : message);
     else if (cause === "dead") yield list(card ? plural(card.dead, "dead letter") : message);
     else if (cause === "refused-rows") yield [who, ` has ${message}.`];
     // The card shows this finding's message and remedy.
-    else if (cause === "paused" || card?.health.last_error === message) yield [who, ` is ${severity}.`, show];
-    else yield [who, `: ${shorten(message)}.`, show || next];
+    else if (cause === "paused" || isOnCard) yield [who, ` is ${severity}.`, show, error];
+    else yield [who, `: ${shorten(message)}.`, show || next, error];
   }
   for (const { name, health, activation } of leader ? resources : []) {
     if (health.state === "ok" && activation !== "active") yield [code(name), " is not active."];

@@ -4,8 +4,8 @@ import { credential, get } from "./api.js";
 import { clusterView, sample } from "./cluster.js";
 import { commandView } from "./command.js";
 import { commandsView } from "./commands.js";
-import { badge, code, h, href, muted, problem, time, update } from "./dom.js";
-import { assess } from "./health.js";
+import { badge, code, h, holdFocus, href, muted, problem, time, update } from "./dom.js";
+import { assess, readErrors } from "./health.js";
 import { heldNotice } from "./hold.js";
 import { cursorsView } from "./log.js";
 import { lossesView } from "./losses.js";
@@ -49,7 +49,13 @@ function poller(load, accept, backoff) {
   };
 }
 
-const refreshCluster = poller(async () => assess(await get("cluster")), (data, error) => {
+async function loadCluster() {
+  const body = await get("cluster");
+  if (route.name === "cluster") await readErrors(body.findings);
+  return assess(body);
+}
+
+const refreshCluster = poller(loadCluster, (data, error) => {
   if (data && (!cluster || failure || data.leader?.term !== cluster.leader?.term)) refreshView();
   // A cluster that was restored or founded anew has other commands at the indexes of the selected ones.
   const [before, now] = [cluster, data].map((each) => each?.best.history.origin);
@@ -83,8 +89,10 @@ function render() {
   document.querySelector("nav [href='#records']").hidden = !cluster?.log;
   update(document.querySelector("#session"), !denied() && session(state));
   update(document.querySelector("#connection"), !denied() && connection());
+  const keepFocus = holdFocus();
   if (denied()) update(main, signIn());
   else if (cluster) update(main, VIEWS[route.name].render(cluster, route.data, route.query));
+  keepFocus();
 }
 
 function session(state) {
@@ -163,6 +171,7 @@ addEventListener("hashchange", () => {
 });
 addEventListener("changed", refresh);
 addEventListener("selected", render);
+addEventListener("counted", render);
 document.addEventListener("visibilitychange", refresh);
 navigate();
 refreshCluster();

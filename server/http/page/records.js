@@ -5,6 +5,7 @@ import { badge, code, count, empty, h, link, muted, plural, table, time } from "
 import { noLog } from "./log.js";
 
 const PAGE_ROWS = 50;
+const POSITION = /^[1-9]\d{0,17}$/;
 const LINE_LENGTH_MAX = 100;
 const TEXT_LENGTH_MAX = 20000; // A browser needs many seconds to lay out a record of the largest size.
 
@@ -12,7 +13,17 @@ export const recordsView = {
   /** A page ends at `end`, begins at `start`, or has the newest records. For a stream, both are versions. */
   async load({ log, consistency }, { stream, start, end }) {
     if (!log) return null;
-    const text = await getText("records", { stream, start, end, consistency, limit: PAGE_ROWS, backwards: !start });
+    const none = (why) => ({ stream, why, rows: [] });
+    if ([start, end].some((each) => each && !POSITION.test(each))) {
+      return none(`${stream ? "A version" : "An offset"} is a whole number from 1 on, of at most 18 digits.`);
+    }
+    let text;
+    try {
+      text = await getText("records", { stream, start, end, consistency, limit: PAGE_ROWS, backwards: !start });
+    } catch (error) {
+      if (error.code === "RECORDS_TRUNCATED") return none("The records at this place have been truncated.");
+      throw error;
+    }
     const { first, last, records } = JSON.parse(text);
     const sources = exactMembers(exactMembers(text).records);
     const rows = records.map((record, at) => ({
@@ -30,12 +41,12 @@ export const recordsView = {
       h("label", stream ? "Up to version" : "Up to offset",
         h("input", { name: "end", type: "number", min: 1, value: end, placeholder: "newest" }))) : noLog(),
     page && pageLinks(page, Boolean(start || end)),
-    page && h("div.list.records", page.rows.length ? list(page.rows) : empty(whyEmpty(page))),
+    page && h("div.list.records", page.rows.length ? list(page.rows) : empty(page.why ?? whyEmpty(page))),
   ],
 };
 
 function extent({ stream, first, last }) {
-  if (first > last) return null;
+  if (!(first <= last)) return null;
   return `${plural(last + 1 - first, "record")}, ${stream ? "versions" : "offsets"} ${count(first)} to ${count(last)}`;
 }
 

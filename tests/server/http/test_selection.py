@@ -1,8 +1,12 @@
 """Finding and deciding many commands over HTTP."""
 
+from collections import Counter
+
 import pytest
 import pytest_asyncio
 from structlog.testing import capture_logs
+
+from fencepost.api.handlers import queries
 
 from ...waiting import eventually_async
 from .world import CREDIT, WAITS, batch, problem, single_node
@@ -36,6 +40,20 @@ async def test_a_prefix_matches_only_the_start_of_an_id(http):
     assert list(await states(http, prefix="FEB-")) == ["FEB-1", "FEB-2"]
     assert list(await states(http, prefix="FEB-", search="1")) == ["FEB-1"]
     assert list(await states(http, prefix=" FEB")) == [" FEB-3"]
+
+
+async def test_matches_are_counted_in_bounded_pages(http, monkeypatch):
+    await submitted(http, "MAY-1", "MAY-3", "REFUND-MAY-1", command=CREDIT, wait="done")
+    await submitted(http, "MAY-2", "MAY-later")
+    await http.post("/v1/commands/MAY-2/cancel", json={})
+    monkeypatch.setattr(queries, "LIST_SCAN_MAX", 2)
+    query, pages = {"prefix": "MAY-", "count": True}, []
+    while query.get("cursor", "first"):
+        pages.append((await http.get("/v1/commands", params=query)).json())
+        query["cursor"] = pages[-1]["next_cursor"]
+    assert (len(pages) > 1, [row for page in pages for row in page["commands"]]) == (True, [])
+    total = sum((Counter(page["counts"]) for page in pages), Counter())
+    assert total == {"succeeded": 2, "committed": 1, "scheduled": 1, "cancelled": 1}
 
 
 async def test_the_cluster_finishes_a_cancellation_that_was_only_begun(http):

@@ -48,6 +48,26 @@ async def test_a_reader_signs_in_sees_no_actions_and_is_signed_out_by_revocation
     assert "connection reset" not in await page.content()
 
 
+async def test_a_finding_shows_its_error_only_to_a_viewer_who_may_read_it(page, site):
+    await site.charge("unrecorded", payload=b'{"cents": %d}' % 2**70)  # Its follow-up fails with no code.
+    await site.mail("head", "in-doubt", f'{{"in-doubt": "no mailbox {MARKUP}"}}', lane="stuck")
+    await site.mail("behind", "committed", lane="stuck")
+    await page.goto(site.urls["n1"])
+    await sign_in(page, submitter := await site.token("mailer", "submit"))
+    await shows(page, "needs the right 'read'")
+    assert "no mailbox" not in await page.content()
+    await sign_in(page, await site.token("reader", "read"))
+    await shows(page, f"no mailbox {MARKUP}", ".verdict li:has(a:text('Show the command')):has-text('mail')")
+    await shows(page, f"{2**70}, which does not fit", ".verdict li:has-text('follow-up of')")
+    assert "withheld" not in await page.content()
+    leader, _ = await site.cluster.roles()
+    async with site.cluster.http(leader, token=site.operator) as http:
+        findings = (await http.get("/v1/cluster")).json()["findings"]
+        texts = [(await http.get(path)).text for path in ("/metrics", "/readyz", "/leader")]
+        refused = await http.get("/v1/cluster", headers={"Authorization": f"Bearer {submitter}"})
+    assert (refused.status_code, re.findall(f"no mailbox|{2**70}", f"{findings}{texts}")) == (403, [])
+
+
 async def test_a_client_certificate_needs_no_sign_in(browser, site):
     admin = site.cluster.credentials
     certificate = {"origin": site.urls["n1"], "certPath": admin.cert, "keyPath": admin.key}
@@ -125,6 +145,7 @@ async def test_each_action_is_confirmed_and_works_by_keyboard(page, site):
     await site.client.call("command.discard", {"id": "Resolve"}, leader=True)
     await page.locator("dialog .primary").click()
     await shows(page, "WRONG_STATE", "dialog")
+    await expect(page.get_by_role("button", name="Go back")).to_be_focused()
 
 
 async def test_a_scope_shows_its_token_and_can_be_taken_from_its_holder(page, site):
@@ -254,7 +275,7 @@ async def test_a_halt_is_explained_once(page, site):
         body = await (await route.fetch()).json()
         halt = {"subject": "source", "name": "shop", "severity": "failing", "cause": "disagreement"}
         body["findings"] = [halt | {"message": "an older copy", "remedy": "put it back"}]
-        body["findings"].append(halt | {"cause": "errors", "message": HALTED})
+        body["findings"].append(halt | {"cause": "errors", "message": HALTED, "echo": True})
         for node in body["nodes"]:
             for each in (*node["resources"].values(), *node["sources"].values()):
                 each["health"] = {"state": "failing", "last_error": "an older copy", "remedy": "put it back"}

@@ -135,7 +135,15 @@ async def test_records_are_paged_by_keyboard_newest_first_and_new_ones_appear_un
         await shows(page, "No stream has exactly this name")
         for query in ({"end": 3}, {"start": 3}, {"start": 999}):
             await go(page, cluster, "records", **query)
-            await shows(page, re.compile("No records in this range|truncated"))
+            await shows(page, re.compile("No records in this range|truncated"), ".list")
+        for wrong in ("0", "-1", "1.5", "1e3", "9" * 19):
+            await page.get_by_label("Up to offset").fill("12")
+            await lists(page, 12, 11)
+            await page.get_by_label("Up to offset").fill(wrong)
+            await shows(page, "An offset is a whole number from 1 on", ".list")
+            await expect(page.locator("#connection")).to_be_empty()
+        await go(page, cluster, "records", stream="odd", start="first")
+        await shows(page, "A version is a whole number", ".list")
 
 
 async def test_records_and_their_streams_stay_text_with_exact_numbers(page):

@@ -69,6 +69,67 @@ async def test_one_request_stops_the_confirmed_commands_even_if_the_page_closes_
     assert {name for name in site.provider.calls if "FEB-" in name} == {"FEB-1198", "FEB-late", "REFUND-FEB-1"}
 
 
+async def test_the_counts_follow_the_filters_and_the_work(page, site):
+    await schedule(site, "MAR-later", "MAR-never", "APR-later")
+    await asyncio.gather(*map(site.charge, ("MAR-1", "MAR-2", "MAR-3", "REFUND-MAR-1")))
+    await visit(page, site, "commands", prefix=" MAR-", state="scheduled")
+    await shows(page, re.compile("^5 all0 pending2 scheduled2 committed.*3 succeeded.*0 cancelled"), ".counts")
+    await site.client.call("command.cancel", {"id": "MAR-never"}, leader=True)
+    await shows(page, re.compile("^5 all0 pending1 scheduled.*3 succeeded.*1 cancelled"), ".counts")
+    await page.get_by_label("Id contains").fill("-1")
+    await shows(page, re.compile("^1 all.*1 succeeded.*0 cancelled"), ".counts")
+    await page.get_by_label("Lane").fill("none")
+    await shows(page, re.compile("^0 all"), ".counts")
+
+
+async def test_a_count_of_several_requests_is_marked_until_it_is_complete(page, site):
+    last = asyncio.Event()
+
+    async def answer(route):
+        if is_last := "cursor=7" in route.request.url:
+            await last.wait()
+        await route.fulfill(json={"commands": [], "counts": {"dead": 2}, "next_cursor": None if is_last else "7"})
+
+    await page.route(re.compile("count=true"), answer)
+    await visit(page, site, "commands", prefix="many")
+    await shows(page, "2+ all", ".counts")
+    last.set()
+    await shows(page, "4 all", ".counts")
+
+
+async def test_the_focus_stays_near_its_place_after_a_confirmation(page, site):
+    await schedule(site, "focus-1", "focus-2", "focus-3")
+    focused, cancel = page.locator("main :focus"), page.get_by_role("button", name=re.compile("^Cancel"))
+
+    async def decide(*keys):
+        await cancel.press("Enter")
+        for key in keys:
+            await page.keyboard.press(key)
+        await expect(page.locator("dialog")).to_be_hidden()
+
+    await visit(page, site, "commands", prefix="focus-")
+    await page.get_by_label("Select focus-1").check()
+    for key in ("Escape", "Enter"):
+        await decide(key)
+        await expect(cancel).to_be_focused()
+    await decide("Tab", "Enter")
+    await expect(focused).to_have_text("Select all matches")
+
+    await visit(page, site, "command", id="focus-2")
+    await decide("Tab", "Enter")
+    await shows(page, "cancelled", ".heading .badge")
+    await expect(page.locator("main:focus-within")).to_have_count(1)
+
+    # Someone else cancels it meanwhile, so the button is gone when the viewer goes back.
+    await visit(page, site, "command", id="focus-3")
+    await shows(page, "focus-3", "h1")
+    await cancel.press("Enter")
+    await site.client.call("command.cancel", {"id": "focus-3"}, leader=True)
+    await shows(page, "cancelled", ".heading .badge")
+    await page.keyboard.press("Escape")
+    await expect(page.locator("main:focus-within")).to_have_count(1)
+
+
 async def test_every_outcome_of_a_large_selection_is_reported(page, site):
     await schedule(site, *(f"large-{number}" for number in range(1100)))
     await site.client.pause("payments")
