@@ -3,8 +3,9 @@
 import pytest
 
 from fencepost.outbox.dispatch import scans
+from fencepost.outbox.dispatch.proposing import propose
 from fencepost.outbox.requests import SubmitRequest, Wait
-from fencepost.outbox.state.codec import Command, encode
+from fencepost.outbox.state.codec import Command, Uncertain, encode
 from fencepost.outbox.state.command_state import CommandState
 
 from ...world import ResourceSpec, World
@@ -60,7 +61,10 @@ def test_new_leader_serves_other_resources_while_it_rebuilds_one_resources_queue
 
 @pytest.mark.slow
 @pytest.mark.parametrize("position", [0, 39], ids=["already queued", "not yet queued"])
-def test_command_redriven_while_a_new_leader_rebuilds_its_queue_keeps_its_place(world, position):
+@pytest.mark.parametrize("expires", [False, True])
+def test_command_redriven_while_a_new_leader_rebuilds_its_queue_keeps_its_place_unless_expired(
+    world, position, expires
+):
     leader, ids = world.leader(), [*INHERITED, "last"]
     frame = [Command(each, "ledger", "credit", "one", b"{}") for each in ids]
     frame[position] = frame[position]._replace(deadline_ns=leader.loop.cluster_time_ns() + 8 * 10**9)
@@ -69,9 +73,14 @@ def test_command_redriven_while_a_new_leader_rebuilds_its_queue_keeps_its_place(
     world.advance(0.1)
     leader = successor_while_filling(world)
     world.next_step_ns = world.now_ns + 8 * 10**9
+    if not expires:
+        doubt = Uncertain("ledger", leader.effects.acting.token, [leader.record(ids[position]).index], True)
+        leader.process.loop.call_soon(propose, leader.loop, doubt)
+        world.advance(0.1)
+        world.reply(leader, "command.resolve", id=ids[position], note="checked", **{"as": "failed"})
     world.until(lambda: leader.record(ids[position]).state is CommandState.DEAD, within_s=8)
     world.reply(leader, "command.redrive", id=ids[position])
-    assert executed(world, leader) == ids
+    assert executed(world, leader) == sorted(ids, key=lambda name: expires and name == ids[position])
 
 
 def test_new_leader_scans_a_limited_number_of_commands_in_each_loop_iteration():
