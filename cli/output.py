@@ -31,6 +31,7 @@ from ..base.errors import (
     CommandFailed,
     FencepostError,
     NoEndpoint,
+    NoLeader,
     NotCaughtUp,
     NotFound,
     Outcome,
@@ -289,8 +290,7 @@ class Renderer:
             return
         self._err(self.style(f"error {error.code}", "1;31", f": {error.message}", stderr=True))
         self._err(*(f"  {line}" for line in error.tried))
-        stated = "committed" in error.message or "nothing was sent" in error.message
-        if not stated and _about_a_command(error):
+        if _about_a_command(error) and not _says_what_was_committed(error):
             self._err(f"  {_COMMITTED[committed(error)]}")
         if explain not in error.next_step:
             self._err(f"  see: {explain}")
@@ -377,6 +377,12 @@ def committed(error: FencepostError) -> str:
     if error.outcome is Outcome.UNKNOWN:
         return "unknown"
     return "yes" if PARTLY_COMMITTED in getattr(error, "__notes__", ()) else "no"
+
+
+def _says_what_was_committed(error: FencepostError) -> bool:
+    """Whether the message is worded to say that itself."""
+    is_partial = PARTLY_COMMITTED in getattr(error, "__notes__", ())
+    return is_partial or isinstance(error, (CommandFailed, Unfinished, NoEndpoint, NoLeader))
 
 
 def _about_a_command(error: FencepostError) -> bool:

@@ -19,9 +19,9 @@ def parse_json(text: str) -> Any:
     try:
         return parse(text, unique_keys=True)
     except NotJson as error:
-        raise CommandInvalid(f"the payload is {error}; nothing was committed", next_step=_format_hint(text)) from error
+        raise CommandInvalid(f"the payload is {error}", next_step=_format_hint(text)) from error
     except InvalidValue as error:
-        raise CommandInvalid(f"invalid payload: {error}; nothing was committed") from error
+        raise CommandInvalid(f"invalid payload: {error}") from error
 
 
 def _format_hint(text: str) -> str:

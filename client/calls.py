@@ -116,6 +116,8 @@ class RetryingCall:
 
     def _failure(self, cause: FencepostError) -> FencepostError:
         if not (self.writes and self._unanswered):
+            if self.writes and isinstance(cause, NoEndpoint | NoLeader):
+                cause.message += "; nothing was committed"
             return cause
         message = f"{self.method} may have been executed: {cause.message}"
         tried = cause.tried or self.engine.endpoints.tried()

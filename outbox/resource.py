@@ -153,14 +153,20 @@ class AttemptOutcome(NamedTuple):
         """What the leader needs to know about an attempt that has not succeeded. It never searches ``error``."""
         return ()
 
-    def _because(self, *causes: Cause) -> AttemptOutcome:
+    @property
+    def _remedy(self) -> str:
+        """What an operator can do about the error."""
+        return ""
+
+    def _because(self, *causes: Cause, remedy: str = "") -> AttemptOutcome:
         outcome = (FinalRejection if self.final else _WithCauses)(*self)
-        outcome._causes = (*self._causes, *causes)
+        outcome._causes, outcome._remedy = (*self._causes, *causes), remedy or self._remedy
         return outcome
 
 
 class _WithCauses(AttemptOutcome):
     _causes: Causes = ()
+    _remedy: str = ""
 
 
 class FinalRejection(_WithCauses):

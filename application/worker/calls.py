@@ -70,7 +70,8 @@ class CallHandler:
             reply = await self._reply(self._accepted(method, header, body, refusal))
         except _Refused as error:
             _LOG.warning("call_refused", status=error.status, error=error)
-            status, reply = error.status, Reply(outcome="not_attempted", error=f"the worker refuses the call: {error}")
+            why = f"the worker refuses the call: {error}"
+            status, reply = error.status, Reply(outcome="not_attempted", error=why, cause=protocol.REFUSED)
         except FenceError as error:
             reply = Reply(**msgspec.structs.asdict(rejection_of(error)))
         except Occupied as error:

@@ -496,9 +496,9 @@ class Dispatcher:
         if any(map(_ERROR, outcomes)):  # An unknown field says nothing about the target, and must delay no others.
             outcomes = [_SKIPPED if lacks_field(each) else each for each in outcomes]
         self.breakers.ended(batch.commands, outcomes, now, naked=self._resource.guarantee is Guarantee.NAKED)
-        if text := self.health.record(batch.commands, outcomes, now):
-            remedy = getattr(error, "next_step", "") or capabilities(self._resource).remedy(text)
-            if remedy:
+        if shown := self.health.record(batch.commands, outcomes, now):
+            remedy = getattr(error, "next_step", "") or shown._remedy
+            if remedy := remedy or capabilities(self._resource).remedy(storable(shown.error)):
                 self.health.advise(storable(str(remedy)))
 
     def _outcome_of(self, batch: Batch, error: BaseException) -> AttemptOutcome:

@@ -55,15 +55,17 @@ class HealthTracker:
         self.last_error = self._redacted = self._remedy = ""
         self._error_ns: int | None = None
 
-    def record(self, commands: Sequence[CommandRecord], outcomes: Sequence[AttemptOutcome], now_ns: int) -> str:
-        """Count the outcomes of a call. If one of their errors becomes the resource's last error, returns that error.
+    def record(
+        self, commands: Sequence[CommandRecord], outcomes: Sequence[AttemptOutcome], now_ns: int
+    ) -> AttemptOutcome | None:
+        """Count the outcomes of a call. If one of their errors becomes the resource's last error, returns its outcome.
 
         A single rejection does not replace a recent transient failure as the last error, because the transient failure
         is what explains the health state.
         """
         succeeded = [outcome.status for outcome in outcomes].count(AttemptStatus.SUCCEEDED)
         self.count(succeeded, 0, now_ns)
-        second, error = self._seconds[-1], ""
+        second, shown = self._seconds[-1], None
         self._last_call_failed = False
         for command, outcome in zip(commands, outcomes, strict=True) if succeeded < len(outcomes) else ():
             if outcome.error:
@@ -81,14 +83,13 @@ class HealthTracker:
                     self._has_new_failure = True
                     self._keep_error_until_ns = now_ns + RECENT_S * SECOND
                 if transient or now_ns >= self._keep_error_until_ns or self._rejections >= REJECTIONS_IN_A_ROW:
-                    error = storable(outcome.error)
-                    name = command.operation_id
+                    shown, error, name = outcome, storable(outcome.error), command.operation_id
                     self.note_error(
                         error, f"{name!r} has an error: {code_in(error)}", suggested("command show", name), now_ns
                     )
         if succeeded:
             self._rejections = 0
-        return error
+        return shown
 
     def _first_turned_away(self) -> CommandRecord | None:
         """An unfinished command for which the resource was not ready at its last attempt."""

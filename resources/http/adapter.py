@@ -45,7 +45,7 @@ from .answer import StoredErrors, is_busy, may_deny, outcome_of
 from .effect import Request, RequestTemplate, joined, key_of
 from .headers import as_sent
 from .proxied import ProxyLink, fence_headers
-from .remedies import remedy_for
+from .remedies import IF_UNANSWERED, IF_UNREACHABLE, remedy_for
 
 if TYPE_CHECKING:
     from .settings import Settings
@@ -119,9 +119,6 @@ class HttpResource(LocalFenceAdapter):
     @property
     def guarantee_reason(self) -> str:
         return "" if self._proxy is None else self._proxy.guarantee_reason
-
-    def remedy(self, error: str) -> str:
-        return remedy_for(error)
 
     # -- the port ------------------------------------------------------------------------------------
 
@@ -224,10 +221,11 @@ class HttpResource(LocalFenceAdapter):
         except NotSent as error:
             # Raise instead of returning an outcome. An outage affects all commands, and must not use up their attempts.
             why = f"{origin(self._url)} cannot be reached: {error}"
-            raise unavailable(self.name, why, self.remedy(why)) from error
+            raise unavailable(self.name, why, error.remedy or IF_UNREACHABLE) from error
         except NoAnswer as error:
-            return unknown(f"no answer: {self._secrets.hide(str(error))}")
-        return await self._outcome_of(attempt, reply)
+            return unknown(f"no answer: {self._secrets.hide(str(error))}")._because(remedy=IF_UNANSWERED)
+        outcome = await self._outcome_of(attempt, reply)
+        return outcome._because(remedy=remedy_for(reply.status)) if outcome.error else outcome
 
     async def _send(self, method: str, url: str, headers: Mapping[str, str], body: bytes | None = None) -> Reply:
         """Send a request. Follows a redirect only if it adds or drops a trailing slash.

@@ -67,7 +67,7 @@ The rest returns to the dispatcher, which checks again for a pause, a cancellati
 _SPARE_CONNECTIONS = 4
 """Extra connections for claims, queries and descriptions, which do not count towards ``concurrency``."""
 _CHECK_SERVICE = "check that the workers run, that url leads to them, and that they have the secret; commands wait"
-_TOO_LARGE = "the call is too large for the load balancer (HTTP 413)"
+_RAISE_LIMIT = "raise the balancer's limit for request bodies, such as client_max_body_size in nginx"
 _NOBODY = FencingToken(0, 0), ""
 """The token and holder of a call that only reads."""
 _REPLIES = msgspec.json.Decoder(Reply)
@@ -145,11 +145,6 @@ class ServiceResource(HandlerAdapter):
     @property
     def status_warning(self) -> str:
         return self._clocks.warning
-
-    def remedy(self, error: str) -> str:
-        if error == _TOO_LARGE:
-            return "raise the balancer's limit for request bodies, such as client_max_body_size in nginx"
-        return _CHECK_SERVICE if error.startswith((WORKER_LOST, "the worker refuses")) else ""
 
     def _shapes(self, effect: str) -> list[Shape]:
         return self._described.get(effect, protocol.EffectDescription()).shapes
@@ -400,7 +395,7 @@ class ServiceResource(HandlerAdapter):
         except values.InvalidValue as error:
             return failed(f"payload: {error}")
         except _TooLarge as error:
-            return again(error)
+            return again(error)._because(remedy=_RAISE_LIMIT)
         except NotSent as error:
             raise self._unreachable(error) from error
         except NoAnswer as error:
@@ -426,7 +421,8 @@ class ServiceResource(HandlerAdapter):
             self.missing_effects |= {command.effect}
             verdict.error = f"the service has no effect {command.effect!r} yet; the command waits for a deploy"
         pause_ns = int(verdict.after_s * 1e9) if status is AttemptStatus.RETRY else 0
-        return AttemptOutcome(status, b"", _reason(verdict), False, pause_ns)._because(*causes)
+        remedy = _CHECK_SERVICE if verdict.cause == protocol.REFUSED else ""
+        return AttemptOutcome(status, b"", _reason(verdict), False, pause_ns)._because(*causes, remedy=remedy)
 
     async def _call_query(self, token: FencingToken, holder: str, attempt: Attempt) -> Lookup:
         try:
@@ -534,7 +530,7 @@ def _reply_to(call_id: str, status: int, body: bytes) -> Reply:
     A load balancer may have produced the HTTP status. Only 413 proves that it has not passed the call on.
     """
     if status == 413 and call_id.encode() not in body:
-        raise _TooLarge(_TOO_LARGE)
+        raise _TooLarge("the call is too large for the load balancer (HTTP 413)")
     try:
         reply = _REPLIES.decode(body)
     except (ValueError, msgspec.DecodeError, RecursionError) as error:
@@ -551,7 +547,7 @@ def _cause_of(error: NoAnswer) -> Cause:
 
 
 def _lost(error: NoAnswer) -> AttemptOutcome:
-    return unknown(f"{WORKER_LOST}: {error}")._because(_cause_of(error))
+    return unknown(f"{WORKER_LOST}: {error}")._because(_cause_of(error), remedy=_CHECK_SERVICE)
 
 
 def _rejection(verdict: Verdict, token: FencingToken) -> FenceError:

@@ -55,6 +55,8 @@ REJECTIONS: dict[str, type[FenceError]] = {
 }
 
 OTHER_SERVER, OCCUPIED = "other_server", "occupied"
+REFUSED = "refused"
+"""The ``cause`` of a reply to a call that the worker has not accepted."""
 CAUSES = {
     ("failed", "id_reused"): Cause.ID_REUSED,
     ("failed", "superseded"): Cause.SUPERSEDED,

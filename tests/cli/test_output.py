@@ -9,7 +9,7 @@ import sys
 import click
 import pytest
 
-from fencepost.base.errors import CommandFailed
+from fencepost.base.errors import CommandFailed, OperationIdReused
 from fencepost.cli.demo.narrator import narrator_for
 from fencepost.cli.output import Renderer, ask
 
@@ -132,3 +132,8 @@ def test_nothing_writes_around_the_renderer():
     paths = set(folder.rglob("*.py")) - {folder / "output.py"}
     found = {f"{path.relative_to(folder)}: {name}" for path in paths for name in writers(path.read_text())}
     assert found == OTHER_WRITERS
+
+
+def test_the_words_of_an_error_do_not_decide_whether_its_report_says_what_was_committed(capsys):
+    Renderer().error(OperationIdReused("the id 'committed-7' belongs to another command"))
+    assert "  nothing was committed\n" in capsys.readouterr().err

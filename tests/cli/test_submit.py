@@ -90,7 +90,7 @@ def test_the_suggested_command_works_as_printed(cluster: Cluster) -> None:
 def test_malformed_json_is_refused_before_anything_is_sent(payload: str, says: str) -> None:
     result = run("submit", "ledger", "credit", payload, "--endpoints", unused_address())
     assert result.exit_code == 2
-    assert result.stderr.startswith(f"error COMMAND_INVALID: {says}; nothing was committed\n")
+    assert result.stderr.startswith(f"error COMMAND_INVALID: {says}\n  nothing was committed\n")
 
 
 def test_submit_without_a_leader_exits_with_4_and_commits_nothing(leaderless: Cluster) -> None:

@@ -149,7 +149,7 @@ def resolve(session: Session, outcome: str, note: str, result: str, **selection:
     try:
         text = values.encode(values.parse(result, unique_keys=True)).decode() if result else ""
     except values.InvalidValue as error:
-        raise CommandInvalid(f"--result: {error}; nothing was committed") from error
+        raise CommandInvalid(f"--result: {error}") from error
     if outcome == "done" and selection["state"] in ("failed", "cancelled"):
         raise UsageProblem(f"a {selection['state']} command cannot be resolved as done; nothing was sent")
     ended = ("dead",) if outcome == "done" else ("dead", "failed", "cancelled")

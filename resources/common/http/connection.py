@@ -17,7 +17,7 @@ from typing import cast
 
 import httptools
 
-from .request import NoAnswer, NotSent, Reply, ReplyHeaders, TimedOut
+from .request import GIVE_CERTIFICATE, NoAnswer, NotSent, Reply, ReplyHeaders, TimedOut
 
 HEAD_BYTES_MAX = 100 << 10
 """The limit for a response's headers, and for any other run of bytes that are not part of the body."""
@@ -160,7 +160,7 @@ class _Response:
         if isinstance(error, ssl.SSLError) and not self._status and _CERTIFICATE_ALERT.search(str(error)):
             # In TLS 1.3, the rejection of a client certificate arrives after the request was written. But the server
             # has not admitted the request (RFC 8446, sections 4.4.2.4 and 4.6.2).
-            self.reply.set_exception(NotSent(f"the server rejects the client certificate: {error}"))
+            self.reply.set_exception(NotSent(f"the server rejects the client certificate: {error}", GIVE_CERTIFICATE))
         elif self._status and error is None and "content-length" not in headers and "transfer-encoding" not in headers:
             self._finish()  # without a declared length, the body ends with the connection
         else:

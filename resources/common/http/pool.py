@@ -11,7 +11,7 @@ from ....base.sockets import handing_over
 from ..tls import ClientTls
 from .addresses import Addresses
 from .connection import Connection
-from .request import NoAnswer, NotSent, Reply, Request, Server
+from .request import GIVE_CERTIFICATE, NoAnswer, NotSent, Reply, Request, Server
 
 IDLE_S = 1.0
 """How long an idle connection may be reused. Gunicorn closes its own after 2 s and many servers after 5 s, and a
@@ -91,7 +91,7 @@ class Pool:
             self._slots.release()
         if reply.status >= 400 and self._server.tls and _rejects_certificate(reply):
             connection.abort()
-            raise NotSent(f"the server rejects the client certificate with HTTP {reply.status}")
+            raise NotSent(f"the server rejects the client certificate with HTTP {reply.status}", GIVE_CERTIFICATE)
         if connection.reusable:
             announced = reply.headers.get("keep-alive")
             idle_s = _idle_s(announced) if announced else IDLE_S
@@ -117,7 +117,7 @@ class Pool:
                 if self._failure is not failure:
                     # Another request failed to connect while this one waited. Fail now instead of waiting for a second
                     # connect timeout.
-                    raise NotSent(str(self._failure))
+                    raise NotSent(self._failure, self._failure.remedy if self._failure else "")
                 return await self._open()
             finally:
                 self._openers.release()
@@ -133,6 +133,7 @@ class Pool:
             raise NotSent(f"no connection became free within {self._answer_s:g}s") from None
 
     async def _open(self) -> Connection:
+        remedy = "" if self._proxy is None else "check forward_proxy, its password, and that it allows this host"
         try:
             async with asyncio.timeout(self._connect_s):
                 return await self._connect()
@@ -140,13 +141,14 @@ class Pool:
             why = f"no {'answer from the DNS' if self._addresses.awaited else 'connection'} within {self._connect_s:g}s"
         except ssl.SSLCertVerificationError as error:
             why = f"its certificate is not accepted: {error.verify_message}"
+            remedy = "check the host in url and the clock; for a private authority, set ca_file"
         except ConfigurationError as error:
             why = error.message
         except (OSError, UnicodeError, NotSent, NoAnswer) as error:
             why = str(error) or type(error).__name__
         route = "" if self._proxy is None else f"through the forward proxy {self._proxy.authority}: "
-        self._failure = NotSent(route + why)
-        raise NotSent(route + why)
+        self._failure = NotSent(route + why, remedy)
+        raise NotSent(route + why, remedy)
 
     def _take_idle(self) -> Connection | None:
         """Take the most recently used connection, so that the extra ones opened for a burst expire."""
@@ -192,7 +194,7 @@ class Pool:
         request = Request("CONNECT", target, [("Host", target), *_login(proxy)], b"")
         reply = await connection.exchange(request.method, request.encoded(), self._connect_s, 0)
         if reply.status >= 300:
-            raise NotSent(f"it refuses the tunnel with HTTP {reply.status}")
+            raise NotSent(f"it refuses the tunnel with HTTP {reply.status}", GIVE_CERTIFICATE)
         if not connection.reusable or self._context is None:
             raise NotSent("it closed the tunnel")
         transport = await asyncio.get_running_loop().start_tls(

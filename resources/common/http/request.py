@@ -25,8 +25,15 @@ _PATH_SAFE = "!$%&'()*+,/:;=@[\\]^|"
 _QUERY_SAFE = _PATH_SAFE + "?`{}"
 
 
+GIVE_CERTIFICATE = "set cert_file and key_file to a certificate that the API accepts"
+
+
 class NotSent(Exception):
-    """The request certainly did not reach the server."""
+    """The request certainly did not reach the server. ``remedy`` is set if the cause suggests one."""
+
+    def __init__(self, message: object, remedy: str = "") -> None:
+        super().__init__(message)
+        self.remedy = remedy
 
 
 class InvalidRequest(NotSent):

@@ -183,7 +183,7 @@ async def test_batch_that_is_too_large_for_the_balancer_is_split():
 async def test_naked_call_that_is_too_large_for_the_balancer_was_not_applied():
     async with balanced(outbox_of(obey, "naked"), small_bodies, guarantee="naked", batch_limit=1) as (resource, _):
         outcome = await execute(resource, "x" * 40_000)
-    assert (outcome.status, "client_max_body_size" in resource.remedy(outcome.error)) == (AttemptStatus.RETRY, True)
+    assert (outcome.status, "client_max_body_size" in outcome._remedy) == (AttemptStatus.RETRY, True)
 
 
 async def test_large_payloads_are_spread_over_calls_and_large_results_all_arrive():

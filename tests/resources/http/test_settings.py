@@ -116,7 +116,7 @@ async def test_sending_the_trace_context_to_the_api_can_be_turned_off(api, scrip
 async def test_error_advice_depends_on_the_status_and_not_the_body(api, scripted, status, remedy):
     scripted.answer = lambda _: (status, {}, b"HTTP 401: the forward proxy cannot be reached")
     async with api(f'url = "{scripted.url}"') as resource:
-        assert remedy in resource.remedy((await call(resource)).error)
+        assert remedy in (await call(resource))._remedy
 
 
 async def test_headers_of_resource_and_effect_go_with_the_request_and_its_query(api, scripted):
