@@ -92,6 +92,13 @@ def test_submitter_can_use_only_the_resources_that_its_role_allows(world):
     assert "ledger" not in str(probe)
 
 
+def test_submitter_learns_of_cancellations_only_at_its_own_resources(world):
+    def ask(role):
+        return Caller(world, world.leader(), role).call("command.cancellations", resource="ledger", effect="credit")
+
+    assert (ask("submit:ledger")["commands"], ask("submit:mail").code) == ([], "PERMISSION_DENIED")
+
+
 def test_submitter_may_try_payloads_only_on_its_own_resources(world):
     def bind(role, resource="ledger", node=None, count=1):
         caller = Caller(world, node or world.leader(), role)

@@ -300,3 +300,19 @@ def test_a_deposed_leader_says_that_nothing_was_done_only_if_it_knows(heals):
         else:
             assert answers(world.connection.replies[request]) == dict.fromkeys(names, "OUTCOME_UNKNOWN")
         assert states(new, names) == {CommandState.COMMITTED}
+
+
+def test_the_leader_remembers_its_latest_requests_to_cancel_for_each_effect(monkeypatch):
+    monkeypatch.setattr("fencepost.api.handlers.cancellations.REMEMBERED_MAX", 3)
+    with World(ResourceSpec(), voters=ONE) as world:
+        names, leader = waiting(world, 5), world.leader()
+
+        def since(after, effect="credit"):
+            return world.reply(leader, "command.cancellations", resource="ledger", effect=effect, after=after)
+
+        start = since(None)["position"]
+        world.reply(leader, "command.cancel_many", ids=names[:3])
+        world.reply(leader, "command.cancel", id=names[3])
+        assert [tuple(each) for each in since(start)["commands"]] == [("p3", False), ("p2", True), ("p1", True)]
+        for reply in (since(None), since(start, "debit"), since(since(start)["position"])):
+            assert not reply["commands"]
