@@ -273,7 +273,7 @@ def _send_one(session: Session, request: CommandRequest) -> None:
     except WrongState as error:
         if not (status and (found := session.ask(GetCommand(request.id))).cancel_asked_ns):
             raise
-        if found.state != "in-doubt":
+        if not (status.is_held and found.state == "in-doubt"):
             error.message += "; only the request is committed"
             error.add_note(PARTLY_COMMITTED)
             raise
