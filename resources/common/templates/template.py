@@ -205,7 +205,8 @@ class _Field(NamedTuple):
         elif self.null is not None:
             return self.null.encode()
         else:
-            raise NotBindable(f"{self.name!r} is null, and the effect needs a text; {{{self.name}:json}} sends JSON")
+            advice = f"to send it as JSON, write {{{self.name}:json}} without quotes"
+            raise NotBindable(f"{self.name!r} is null, and the effect needs a text; {advice}")
         try:
             return data if self.escape is None else self.escape(_decode(data), value).encode()
         except ValueError as error:
