@@ -5,11 +5,9 @@ A method is a :class:`Request` subclass that names its reply type and is decorat
 a default.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import cache
-from typing import TYPE_CHECKING, Annotated, Any, ClassVar, NamedTuple, Self, get_args
+from typing import Annotated, Any, ClassVar, NamedTuple, Self, get_args
 
 import msgspec
 from msgspec import UNSET, Meta, Struct, UnsetType
@@ -18,10 +16,7 @@ from ..base.errors import CommandInvalid, FrameInvalid, Outcome
 from ..base.principal import OPERATE, Principal
 from ..base.values import ExactNumber
 from ..raft.reports import Consistency, Read
-
-if TYPE_CHECKING:
-    from ..leases.state.state import Lease
-
+lazy from ..leases.state.state import Lease
 
 TIMEOUT_S = 30.0
 TIMEOUT_MAX_S = 3600.0

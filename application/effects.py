@@ -1,11 +1,9 @@
 """A typed effect: its name, payload and result types, and handler."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
 from datetime import datetime, timedelta
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, Never, Protocol, overload
+from typing import Any, Never, Protocol, overload
 from uuid import UUID
 
 import msgspec
@@ -29,10 +27,7 @@ from ..sources.enqueue import enqueue, enqueue_async
 from .to_machine import ToMachine, from_payload
 from .type_kinds import read_cells
 from .type_shapes import shapes_of
-
-if TYPE_CHECKING:
-    from .outbox import Outbox
-
+lazy from .outbox import Outbox
 
 type Function[P, R] = Callable[[EffectContext, P], R] | Callable[[EffectContext, P, Any], R]
 """A handler. The third argument is the transaction, if its resource provides one."""

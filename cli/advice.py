@@ -1,21 +1,17 @@
 """Says which nodes to start when a command finds no node, or no leader."""
 
-from __future__ import annotations
-
 import glob
 import shlex
 import tomllib
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ..base.errors import NoEndpoint, NoLeader
 from ..base.settings import read_file_text
 from ..transport.address import is_machine_name
 from .app import current_session
-
-if TYPE_CHECKING:
-    from .commands.health.cluster_view import ClusterView
+lazy from .commands.health.cluster_view import ClusterView
 
 SURVEY_S = 1.0
 """How long a command that has found no leader may go on, to find out which voters are missing."""

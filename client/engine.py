@@ -15,12 +15,10 @@ The submissions of a lane are sent and resent in order (lanes.py). A proposal wi
 leader. It fails with OutcomeUnknown, so that proposals.py or an embedded node can repeat it in another form.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ..base.backoff import backoff
 from ..base.errors import FencepostError
@@ -47,9 +45,7 @@ from .requests import (
 )
 from .reroutes import Reroutes
 from .search import LATE_SWEEPS, LeaderSearch
-
-if TYPE_CHECKING:
-    from .session import Session
+lazy from .session import Session
 
 FLUSH_REQUESTS = 256
 """Once this many requests are queued they are sent at once, so the cluster works while the client prepares more."""

@@ -1,7 +1,5 @@
 """What ``Client.propose`` returns."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from ..base.values import json_or_text

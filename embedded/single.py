@@ -1,7 +1,5 @@
 """A cluster of one node, which runs in one of an application's processes."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys
@@ -12,7 +10,7 @@ from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Self
+from typing import Any, Self
 
 from ..application import web_servers
 from ..application.outbox import Outbox
@@ -34,9 +32,7 @@ from ..storage.directory.identity import ensure_identity, read_identity
 from ..storage.disk import RealDisk
 from .running_node import RunningNode
 from .settings import NodeSettings
-
-if TYPE_CHECKING:
-    from .node import Node
+lazy from .node import Node
 
 ADDRESS = "127.0.0.1:7001"
 """The default peer address. It is chosen so that the command line finds the node without options."""

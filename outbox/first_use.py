@@ -4,16 +4,10 @@ A file that is missing looks the same before its first use and after its volume 
 is, because it records each resource's last activation.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 from ..base.errors import Outcome, ResourceUnavailable
 from ..base.values import suggested
 from .resource import Guarantee
-
-if TYPE_CHECKING:
-    from .state.machine import OutboxMachine
+lazy from .state.machine import OutboxMachine
 
 
 class FirstUse:

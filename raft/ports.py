@@ -1,16 +1,12 @@
 """The protocols through which a node uses clocks, disks, its peers and state machines."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from ..base.errors import AcknowledgedLost, StorageError
-
-if TYPE_CHECKING:  # Clients import this module too, and importing the Raft core would slow their start.
-    from .core.entry import Entry, Snapshot
-    from .core.events import Persist
-    from .core.messages import Message
+lazy from .core.entry import Entry, Snapshot
+lazy from .core.events import Persist
+lazy from .core.messages import Message
 
 # -- time and randomness ----------------------------------------------------------------------------
 

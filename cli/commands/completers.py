@@ -1,17 +1,12 @@
 """Shell completion of names that only the cluster knows. It offers nothing if no node answers quickly."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING
 
 import click
 
 from ...base.errors import FencepostError
 from ..app import session_of
-
-if TYPE_CHECKING:
-    from ...api.status import Status
+lazy from ...api.status import Status
 
 TIMEOUT_S = 1.0
 

@@ -5,8 +5,6 @@ separate watchdog process (watchdog.py) ends the group. This process tells the w
 watch, and sends a new deadline after each renewal of the lease.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno
@@ -16,7 +14,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Sequence
-from typing import IO, TYPE_CHECKING
+from typing import IO
 
 from ...base.errors import FencepostError, LeaseLost
 from ...resources.common.environment import inherited_environment
@@ -24,9 +22,7 @@ from ...sources.guards.tokens import VARIABLES, token_fields
 from . import watchdog
 from .terminal import child_stopped, offer_terminal, reclaim_terminal
 from .watchdog import EXIT_POLL_S, POLL_S, descendant_groups, has_members, now_s, signal_group
-
-if TYPE_CHECKING:
-    from ...client.holder import Leader
+lazy from ...client.holder import Leader
 
 GRACE_SHARE = 0.75
 """The time between SIGTERM and SIGKILL, as a fraction of the lease's safety margin."""

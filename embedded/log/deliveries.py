@@ -1,11 +1,9 @@
 """A node's deliveries: it creates the declared ones, runs them while it leads, and serves an operator's requests."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ...api.deliveries import (
     ConfirmDelivery,
@@ -29,9 +27,7 @@ from .delivering import SAVE_EVERY_S, Deliverer
 from .delivery_rows import Delivery
 from .machine import LogMachine
 from .open_commands import open_commands
-
-if TYPE_CHECKING:
-    from ..node import Node
+lazy from ..node import Node
 
 LOOK_EVERY_S = 1.0
 """A reload reaches the deliveries within this time."""

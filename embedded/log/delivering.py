@@ -4,12 +4,9 @@ A later leader begins again at the saved offset. The commands that it submits a 
 are repeats. A batch is one frame, of which a change of leader can lose only the end, so each stream keeps its order.
 """
 
-from __future__ import annotations
-
 import asyncio
 from base64 import b64encode
 from functools import partial
-from typing import TYPE_CHECKING
 
 from msgspec import json
 
@@ -26,9 +23,7 @@ from .changes import Advance
 from .delivery_rows import Delivery
 from .open_commands import end_earlier_rounds, open_commands, open_tables
 from .queries import to_deliver
-
-if TYPE_CHECKING:
-    from .deliveries import Deliveries
+lazy from .deliveries import Deliveries
 
 _LOG = get_logger("fencepost.embedding")
 

@@ -1,11 +1,9 @@
 """``Log``: the methods of a log, as its own process has them."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, overload
+from typing import Any, overload
 
 from ...api.method import Timed
 from ...api.proposals.codec import Codec
@@ -25,10 +23,7 @@ from .machine import LogMachine
 from .queries import Limits
 from .reporting import findings_of, status_of
 from .service import LogService
-
-if TYPE_CHECKING:
-    from ..node import Node
-
+lazy from ..node import Node
 
 TIMEOUT_S = 30.0
 

@@ -1,12 +1,10 @@
 """Answers the requests of a ``Log`` on a running node, and keeps the log within its limits."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from functools import partial
 from sqlite3 import Connection
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from msgspec.structs import astuple, replace
 
@@ -41,9 +39,7 @@ from .machine import LogMachine
 from .queries import Found, Limits, find, first_to_keep, info_of, records_of
 from .streams import Glimpse, Tip
 from .tables import Unreadable, head_of
-
-if TYPE_CHECKING:
-    from ..node import Node
+lazy from ..node import Node
 
 _LOG = get_logger("fencepost.embedding")
 

@@ -1,9 +1,6 @@
 """Final checks, once the cluster is healed and idle."""
 
-from __future__ import annotations
-
 from random import Random
-from typing import TYPE_CHECKING
 
 from ...base.errors import StorageCorrupt
 from ...outbox.resource import Guarantee
@@ -36,9 +33,7 @@ from .ledger import Ledger, as_requested
 from .observed import ObservedNode
 from .properties import Properties, properties_of
 from .property import PropertyViolated
-
-if TYPE_CHECKING:
-    from ..sim.world import World
+lazy from ..sim.world import World
 
 SEARCHED_MAX = 2000
 """The longest resource history that is searched for a linearization. Longer histories get only the cheaper checks."""

@@ -1,9 +1,7 @@
 """The checker's record of a cluster's leaders and committed log. It is unrelated to the ledger at a resource."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from ...outbox.state.codec import (
     REDO,
@@ -21,9 +19,7 @@ from ...raft.core.configuration import Configuration
 from ...raft.core.entry import Entry, EntryKind
 from .observed import Leadership, ObservedNode
 from .reference import Reference
-
-if TYPE_CHECKING:
-    from ..sim.world import World
+lazy from ..sim.world import World
 
 
 class Commit(NamedTuple):

@@ -1,10 +1,8 @@
 """The observed state of a node across restarts."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import deque
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from ...raft.core.configuration import Configuration
 from ...raft.core.entry import Entry, HardState, Snapshot
@@ -12,9 +10,7 @@ from ...raft.core.events import Persist
 from ...raft.core.invariants import Summary, summarize
 from ...storage.log.recovery import load_log
 from .image import NOTHING_SAVED, LogImage
-
-if TYPE_CHECKING:
-    from ..sim.node import SimNode, SimRaft
+lazy from ..sim.node import SimNode, SimRaft
 
 
 class Leadership(NamedTuple):

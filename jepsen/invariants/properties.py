@@ -6,10 +6,8 @@ entries (``ledger``). The order of updates matters: a hook that announces a new 
 ledger is updated, so that a property can compare the news with what was known before.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ...base.token import FencingToken
 from ...outbox.requests import Answer
@@ -70,11 +68,8 @@ from .raft.reads import Reads
 from .raft.snapshot_equals_replay import SnapshotEqualsReplay
 from .raft.state_machine_safety import StateMachineSafety
 from .watch import is_settled, note_contact, state_of, watched
-
-if TYPE_CHECKING:
-    from ..sim.node import SimNode
-    from ..sim.world import World
-
+lazy from ..sim.node import SimNode
+lazy from ..sim.world import World
 
 NODE_PROPERTIES: tuple[type[Property], ...] = (
     Core,

@@ -1,10 +1,8 @@
 """The base class of properties, and its hooks."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from enum import StrEnum
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import Any, ClassVar
 
 from ...base.token import FencingToken
 from ...outbox.requests import Answer
@@ -13,13 +11,11 @@ from ...raft.core.events import Actions, Event, Persist
 from ...raft.core.invariants import Summary
 from ...raft.core.messages import Message
 from ...testing.virtual.violation import Violation
-
-if TYPE_CHECKING:
-    from ..sim.resource import OutsideResource, ResourceCall
-    from ..sim.table import Database
-    from ..sim.users.jobs import Invocation, Reply
-    from .ledger import Ledger
-    from .observed import Leadership, ObservedNode
+lazy from ..sim.resource import OutsideResource, ResourceCall
+lazy from ..sim.table import Database
+lazy from ..sim.users.jobs import Invocation, Reply
+lazy from .ledger import Ledger
+lazy from .observed import Leadership, ObservedNode
 
 
 class PropertyViolated(Violation):

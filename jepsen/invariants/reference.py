@@ -4,10 +4,8 @@ Comparing the nodes with these machines catches errors that all nodes share. Ent
 them. A second set of machines serves checks at indexes that the first set has already passed.
 """
 
-from __future__ import annotations
-
 import hashlib
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ...machines.shared_log import state_machines
 from ...outbox.state.machine import OutboxMachine
@@ -15,9 +13,7 @@ from ...raft.node.apply.machines import Applier
 from ..sim.application import Application
 from ..sim.on_disk.model import DiskModel
 from ..sim.registers import Registers
-
-if TYPE_CHECKING:
-    from .ledger import Ledger
+lazy from .ledger import Ledger
 
 HASHES_KEPT = 4096
 

@@ -5,17 +5,12 @@ the step's messages need checking. This module checks routine messages itself, a
 properties.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from ...raft.core.events import Actions, Event, Receive, Role, Tick
 from ...raft.core.messages import AppendEntries, AppendEntriesResponse, InstallSnapshotResponse
 from .observed import ObservedNode
-
-if TYPE_CHECKING:
-    from ..sim.node import SimRaft
+lazy from ..sim.node import SimRaft
 
 FullCheck = Callable[[ObservedNode, Event, Actions], None]
 

@@ -1,20 +1,14 @@
 """Checks that depend on knowing which faults were injected."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 from ...base.errors import AcknowledgedLost
 from ...outbox.requests import Answer, AnswerStatus, Wait
 from ...outbox.state.record import TERMINAL
 from ..invariants import PropertyViolated
 from ..sim.observer import Observer
 from ..sim.users.jobs import Invocation, Kind, Reply
-
-if TYPE_CHECKING:
-    from ..invariants.image import LogImage
-    from ..sim.node import SimNode
-    from .stage import Stage
+lazy from ..invariants.image import LogImage
+lazy from ..sim.node import SimNode
+lazy from .stage import Stage
 
 _ENDS = frozenset(state.value for state in TERMINAL)
 

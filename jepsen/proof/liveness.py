@@ -5,12 +5,10 @@ has the whole log and the configuration is not joint. If only a majority was hea
 and serve writes and reads. Only then does the operator replace the others.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ...base.units import MILLISECOND, SECOND
 from ...outbox.dispatch.policy import OnDead
@@ -24,13 +22,11 @@ from ..sim.registers import write
 from ..sim.users.clients import Client
 from ..sim.users.decisions import Decisions
 from .operator import ALIVE_WITHIN_NS
-
-if TYPE_CHECKING:
-    from ..sim.node import SimNode
-    from ..sim.users.jobs import Job
-    from ..sim.users.load import Load
-    from ..sim.world import World
-    from .stage import Stage
+lazy from ..sim.node import SimNode
+lazy from ..sim.users.jobs import Job
+lazy from ..sim.users.load import Load
+lazy from ..sim.world import World
+lazy from .stage import Stage
 
 LEADER_WITHIN_NS = 40 * SECOND
 """The time allowed for a leader to become active. It leaves room for retried claims (2 s), slow calls (5 s) and

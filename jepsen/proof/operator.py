@@ -1,19 +1,15 @@
 """A simulated operator that changes membership and retries refused requests."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from ...base.units import MILLISECOND, SECOND
 from ...raft.core.configuration import Change, ChangeKind, Configuration
 from ...raft.core.events import Transition
 from ...raft.core.quorum import VoteResult, vote_result
 from ..sim.node import peer_address
-
-if TYPE_CHECKING:
-    from ..sim.members import Question
-    from .stage import Stage
+lazy from ..sim.members import Question
+lazy from .stage import Stage
 
 ANSWER_WITHIN_NS = 3 * SECOND
 PATIENCE_NS = 20 * SECOND

@@ -4,10 +4,7 @@ The lost log is gone, so nothing here may read it, nor the checker's record of i
 history, the answers that clients received, the source table and the resources.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
 
 from ...outbox.requests import Answer
 from ...outbox.resource import Guarantee
@@ -15,9 +12,7 @@ from ...outbox.state.codec import Command, decode_submission
 from ...testing.virtual.clock import WALL_CLOCK_NS
 from ..sim.users.jobs import Job, Kind
 from .world_setup import KEY_MARGIN_NS
-
-if TYPE_CHECKING:
-    from ..sim.world import World
+lazy from ..sim.world import World
 
 RESUBMITTED_MAX = 20
 

@@ -1,16 +1,10 @@
 """The operator who ends the hold that follows a restore or a forced recovery."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 from ...base.units import MILLISECOND, SECOND
 from ..invariants import PropertyViolated
 from ..sim.users.clients import Client
-
-if TYPE_CHECKING:
-    from ..sim.users.jobs import Job
-    from ..sim.world import World
+lazy from ..sim.users.jobs import Job
+lazy from ..sim.world import World
 
 AGAIN_NS = 100 * MILLISECOND
 RELEASED_WITHIN_NS = 60 * SECOND

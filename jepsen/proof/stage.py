@@ -1,12 +1,10 @@
 """Operations that faults use to select targets, disrupt a world and heal it."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from functools import partial
 from random import Random
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ...base.units import MILLISECOND, SECOND
 from ...outbox.requests import Wait
@@ -27,12 +25,10 @@ from .recovering import delete_executed_rows, set_clocks, shown_lead_ns, to_resu
 from .releasing import Releaser
 from .subscribers import Subscribers
 from .tally import Tally
-
-if TYPE_CHECKING:
-    from ..sim.node import SimNode
-    from ..sim.resource import OutsideResource
-    from ..sim.world import World
-    from .disaster import Disaster
+lazy from ..sim.node import SimNode
+lazy from ..sim.resource import OutsideResource
+lazy from ..sim.world import World
+lazy from .disaster import Disaster
 
 Links = list[tuple[str, str]]
 SUPERVISOR_EVERY_NS = 700 * MILLISECOND

@@ -1,20 +1,15 @@
 """A machine, whose disk and clocks outlive its processes."""
 
-from __future__ import annotations
-
 from enum import Enum
 from random import Random
-from typing import TYPE_CHECKING
 
 from ...testing.virtual.agenda import Agenda
 from ...testing.virtual.clock import SimClock
 from ...testing.virtual.files.disk import SimDisk
 from ...testing.virtual.files.disk_workers import HANGS
 from .settings import DiskSettings
-
-if TYPE_CHECKING:
-    from .node import SimNode
-    from .resource import ResourceSpec
+lazy from .node import SimNode
+lazy from .resource import ResourceSpec
 
 
 class Loss(Enum):

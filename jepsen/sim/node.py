@@ -1,11 +1,9 @@
 """One process of a node: the production code, running on a simulated process, clock, disk, network and resources."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from zlib import crc32
 
 from ...machines.applying.endings import FOR_EVER
@@ -32,10 +30,8 @@ from .on_disk.driver import SimDriver
 from .on_disk.model import DiskModel
 from .process import Process
 from .table import SOURCE, SimTable
-
-if TYPE_CHECKING:
-    from .host import Host
-    from .world import World
+lazy from .host import Host
+lazy from .world import World
 
 DATA_DIRECTORY = "/data"
 POINT_ENTRIES = 32

@@ -1,9 +1,7 @@
 """Hooks for checkers and recorders. A hook that raises ends the run."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ...base.token import FencingToken
 from ...outbox.requests import Answer
@@ -11,12 +9,10 @@ from ...raft.core.entry import Entry
 from ...raft.core.events import Actions, Event, RoleChange
 from ...raft.core.invariants import Summary
 from ...raft.core.messages import Message
-
-if TYPE_CHECKING:
-    from .node import SimNode
-    from .resource import OutsideResource, ResourceCall
-    from .table import Database
-    from .users.jobs import Invocation, Reply
+lazy from .node import SimNode
+lazy from .resource import OutsideResource, ResourceCall
+lazy from .table import Database
+lazy from .users.jobs import Invocation, Reply
 
 
 class Observer:

@@ -4,15 +4,13 @@ A call in flight arrives even if the calling process has died. A call that arriv
 called a *zombie*.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections import deque
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from copy import copy
 from dataclasses import dataclass
 from random import Random
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from ...base.errors import FencepostError, ResourceUnavailable
 from ...base.errors import Outcome as OutcomeOf
@@ -23,10 +21,7 @@ from ...outbox.resource import Attempt, AttemptOutcome, Guarantee, QueryStatus
 from ...testing.virtual.loop import SimLoop
 from .memory_resource import Effect, FakeResource, MemoryStore
 from .settings import ResourceSettings
-
-if TYPE_CHECKING:
-    from .observer import Hooks
-
+lazy from .observer import Hooks
 
 READ_ONLY = frozenset({"fence", "query", "look-up"})
 

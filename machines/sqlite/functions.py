@@ -1,18 +1,14 @@
 """Replaces the SQL functions whose results differ between nodes. That also covers defaults, views and triggers."""
 
-from __future__ import annotations
-
 import sqlite3
 import time
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import Any, NoReturn
 
 from ...base.units import MILLISECOND, SECOND
 from .statements import OWN_PREFIX, refused
-
-if TYPE_CHECKING:
-    from .connection import Connection
+lazy from .connection import Connection
 
 _REFUSED = {
     "random randomblob": "choose the value before you propose, and put it in the proposal",

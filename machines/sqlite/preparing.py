@@ -1,22 +1,18 @@
 """What ``on_connect`` gets in place of a connection. It can add functions, collations and extensions, and no more."""
 
-from __future__ import annotations
-
 import math
 import re
 import sqlite3
 from collections.abc import Callable, Collection
 from contextlib import closing
 from functools import cache
-from typing import TYPE_CHECKING, Any, NoReturn, cast
+from typing import Any, NoReturn, cast
 
 from ...base.errors import ConfigurationError, ProposalRejected
 from ...storage.shortage import shortage_behind
 from .functions import REPLACED
 from .statements import OWN_PREFIX, refused
-
-if TYPE_CHECKING:
-    from .connection import Connection
+lazy from .connection import Connection
 
 OnConnect = Callable[[sqlite3.Connection], object]
 

@@ -1,12 +1,9 @@
 """The tables whose rows replicas compare, described in terms that are the same in every version of SQLite."""
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 from .statements import OWN_PREFIX
-
-if TYPE_CHECKING:
-    from .connection import Connection
+lazy from .connection import Connection
 
 # This suffix keeps the application from reusing our cached statements, which SQLite would not authorize again.
 INTERNAL = " -- internal"

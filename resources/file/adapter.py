@@ -3,13 +3,10 @@
 All nodes must share the folder on a POSIX-compliant file system, which excludes NFS.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING
 
 from ...base.errors import Outcome
 from ...base.field_kinds import FieldKinds, kinds_of
@@ -30,9 +27,7 @@ from .calls import Calls
 from .effect import STATE_FOLDER, Deferred, Plan
 from .state import State
 from .store import FileStore
-
-if TYPE_CHECKING:
-    from .settings import Settings
+lazy from .settings import Settings
 
 
 class FileResource(BoundedAdapter):

@@ -4,12 +4,9 @@ The API checks no token, so a deposed leader's request is harmless only while th
 may have been applied is resent after the horizon. A ``naked`` resource sends no key, and never resends such a request.
 """
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING
 from urllib.parse import urljoin
 
 from ...base.errors import ModeRefused
@@ -46,10 +43,7 @@ from .effect import Request, RequestTemplate, joined, key_of
 from .headers import as_sent
 from .proxied import ProxyLink, fence_headers
 from .remedies import IF_UNANSWERED, IF_UNREACHABLE, remedy_for
-
-if TYPE_CHECKING:
-    from .settings import Settings
-
+lazy from .settings import Settings
 
 _SPARE_CONNECTIONS = 4
 """Extra connections for claims and queries, which do not count towards ``concurrency``."""

@@ -1,12 +1,10 @@
 """A NATS JetStream stream as a ``keyed`` resource: it drops a repeated ``Nats-Msg-Id`` within its duplicate window."""
 
-from __future__ import annotations
-
 import base64
 import time
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ...base.field_kinds import FieldKinds
 from ...base.metadata import trace_context
@@ -24,9 +22,7 @@ from ..common.server_url import place_of
 from ..common.templates.template import NotBindable
 from .connection import Connection, Denied, NoAnswer, NotDelivered, Pool, check_size
 from .message import MessageTemplate, message_id, overlaps
-
-if TYPE_CHECKING:
-    from .settings import Settings
+lazy from .settings import Settings
 
 _TOO_LARGE = (10054, 10097)
 """JetStream's error codes for a message or header over the stream's limit."""

@@ -4,14 +4,12 @@ One transaction checks the cluster, token, operation id and lane order, then exe
 row serialises old and new leaders.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ...base.errors import FenceError
 from ...base.field_kinds import FieldKinds
@@ -50,10 +48,7 @@ from .reader import LedgerReader
 from .sighting import sight
 from .tables import Dedupe
 from .trial import READ_ONLY, Trial
-
-if TYPE_CHECKING:
-    from .settings import Settings
-
+lazy from .settings import Settings
 
 _log = get_logger(__name__)
 

@@ -4,12 +4,10 @@ It is ``fenced`` with ``appendonly yes`` and ``appendfsync always`` and no repli
 lose acknowledged writes, including the fence. It is then refused, or with ``allow_keyed`` reports ``keyed``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from urllib.parse import parse_qs
 
 from ...base.field_kinds import FieldKinds
@@ -39,9 +37,7 @@ from . import script as script
 from .connection import RedisConnection
 from .effect import Template, result_json
 from .numbers import check_numbers
-
-if TYPE_CHECKING:
-    from .settings import Settings
+lazy from .settings import Settings
 
 _REMEDY = "correct that at the server, which needs appendonly yes and appendfsync always"
 

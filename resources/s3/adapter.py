@@ -3,13 +3,11 @@
 With several objects, a deposed leader would be stopped only at those that its successor had already written.
 """
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 import time
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
@@ -32,10 +30,7 @@ from ..common.outcomes import failed, succeeded, unknown_effect, waits
 from ..common.templates.template import NotBindable, Values
 from .effect import Step, run_all
 from .object import S3Object
-
-if TYPE_CHECKING:
-    from .settings import Settings
-
+lazy from .settings import Settings
 
 FORMAT = 1
 RECORD_BYTES = 300

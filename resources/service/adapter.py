@@ -1,14 +1,12 @@
 """Handlers in the user's own service, called over HTTP (docs/resources/service.md)."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
@@ -48,9 +46,7 @@ from ..common.outcomes import BEHIND, RESULT_BYTES_MAX, again, failed, replayed,
 from . import protocol
 from .clocks import WorkerClocks
 from .protocol import Action, Command, Reply, Succeeded, Token, Verdict, WorkerCall
-
-if TYPE_CHECKING:
-    from .settings import Settings
+lazy from .settings import Settings
 
 DESCRIBE_INTERVAL_S = 5.0
 """How often a leader asks which effects the service has, so that the resource's status reflects new deployments."""

@@ -4,14 +4,11 @@ One transaction checks the cluster, token, operation id and lane order, then exe
 serialises old and new leaders.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import sqlite3
 import time
 from collections.abc import Callable, Iterator, Sequence
-from typing import TYPE_CHECKING
 
 from ...base.errors import FenceError, FencepostError, Outcome, ResourceUnavailable
 from ...base.field_kinds import FieldKinds
@@ -47,10 +44,7 @@ from .connection import SqliteConnection
 from .effect import TableMissing
 from .guard import Guard
 from .sighting import sight
-
-if TYPE_CHECKING:
-    from .settings import Settings
-
+lazy from .settings import Settings
 
 _log = get_logger(__name__)
 

@@ -1,17 +1,13 @@
 """The event queue. Virtual time jumps from one event to the next."""
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from .violation import Violation
-
-if TYPE_CHECKING:
-    from .loop import SimLoop
+lazy from .loop import SimLoop
 
 SPINS_MAX = 1_000_000
 """If more callbacks than this run at one instant of virtual time, the run fails as a busy loop."""

@@ -1,7 +1,5 @@
 """How a client verifies the cluster and proves who it is."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket
@@ -10,7 +8,6 @@ from codecs import BOM_UTF16_LE
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from msgspec import structs
 
@@ -21,10 +18,8 @@ from ..wire.codec import Hello
 from .checks import client_warnings
 from .contexts import Files
 from .layer import ClientLayer
-
-if TYPE_CHECKING:  # At run time this import would load structlog, which is slower to import than the whole client.
-    from ..wire.handshake import LocalNode
-    from .node import NodeTls
+lazy from ..wire.handshake import LocalNode
+lazy from .node import NodeTls
 
 TOKEN_LENGTH_MAX = 1024
 

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from contextlib import redirect_stdout
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -25,9 +25,7 @@ from ....storage.reader import load_identity
 from ...app import PATH, Session, run_async, schedule_exit, start_wait, subcommand
 from ...output import Column, Columns
 from .upgrade_steps import upgrade_steps
-
-if TYPE_CHECKING:
-    from ....application.outbox import Outbox
+lazy from ....application.outbox import Outbox
 
 _config = click.option(
     "--config",

@@ -1,9 +1,6 @@
 """``fencepost node reload``."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING
 
 import click
 
@@ -14,9 +11,7 @@ from ...app import Session, dry_run_option, subcommand
 from ...output import NotReloaded
 from ..health.cluster_view import ClusterView
 from ..health.survey import survey
-
-if TYPE_CHECKING:
-    from ....client.api import Client
+lazy from ....client.api import Client
 
 DISCOVERY_S = 5.0
 

@@ -1,18 +1,14 @@
 """``fencepost jepsen check``: whether recorded histories are linearizable. Imports the checkers lazily."""
 
-from __future__ import annotations
-
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
 from ....base.errors import HistoryInvalid
 from ...app import FencepostCommand, current_session
 from ...output import Column, Renderer
-
-if TYPE_CHECKING:
-    from ....testing.checkers import Explanation, History, Judgement
+lazy from ....testing.checkers import Explanation, History, Judgement
 
 EXIT_ILLEGAL, EXIT_UNKNOWN = 8, 1
 

@@ -1,20 +1,16 @@
 """``fencepost jepsen run`` and ``replay``: seeded simulations. Imports the simulator lazily."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
 from ....base.units import SECOND
 from ...app import FencepostCommand, current_session
 from ...output import Column
-
-if TYPE_CHECKING:
-    from ....jepsen.proof.plan import Plan
-    from ....jepsen.proof.run import Result
+lazy from ....jepsen.proof.plan import Plan
+lazy from ....jepsen.proof.run import Result
 
 EXIT_VIOLATED = 8
 SEEDS_MAX = 1_000_000

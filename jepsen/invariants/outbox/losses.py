@@ -1,9 +1,7 @@
 """The log names what a database has lost and nothing else, and the commands of lost rows wait for the operator."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ....outbox.resource import Guarantee
 from ....outbox.state.codec import LOSSES
@@ -18,9 +16,7 @@ from ..ledger import Ledger, is_outbox
 from ..observed import ObservedNode
 from ..property import Property
 from .calls import text
-
-if TYPE_CHECKING:
-    from ...sim.world import World
+lazy from ...sim.world import World
 
 
 def row_of(machine: OutboxMachine, operation_id: str) -> str:

@@ -1,16 +1,12 @@
 """No submitted command is lost in silence, and a log and a source that agree raise no alarm."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ....raft.core.entry import Entry, EntryKind
 from ..ledger import Ledger
 from ..observed import ObservedNode
 from ..property import Property
-
-if TYPE_CHECKING:
-    from ...sim.world import World
+lazy from ...sim.world import World
 
 
 def reports_disagreement(world: World) -> bool:

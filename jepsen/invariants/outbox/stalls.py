@@ -5,13 +5,11 @@ trimmed history shortens. The leader is judged by the part of the log that it ha
 ahead.
 """
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from collections.abc import Iterator
 from operator import attrgetter, itemgetter
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from ....base.units import MILLISECOND, SECOND
 from ....outbox.dispatch.policy import OnDead
@@ -24,9 +22,7 @@ from ..ledger import Ledger
 from ..observed import ObservedNode
 from ..property import Property
 from .waiting import is_idle, rows_first_in_lane
-
-if TYPE_CHECKING:
-    from ...sim.node import SimNode
+lazy from ...sim.node import SimNode
 
 LOOK_NS = 500 * MILLISECOND
 LATE_NS = SECOND

@@ -7,12 +7,10 @@ reachable, is not paused and could take another call, and the command is due and
 A second property covers the commands that cannot go on: their resource must not be reported as healthy.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterator
 from operator import attrgetter
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from ....base.units import MILLISECOND, SECOND
 from ....outbox.dispatch.calls.batch import attempt_of
@@ -29,10 +27,8 @@ from ...sim.resource import OutsideResource, ResourceCall, ResourceSpec
 from ..ledger import Ledger
 from ..property import Property
 from .rows import reports_disagreement
-
-if TYPE_CHECKING:
-    from ...sim.effects import ResourceClient
-    from ...sim.node import SimNode
+lazy from ...sim.effects import ResourceClient
+lazy from ...sim.node import SimNode
 
 LOOK_NS = 250 * MILLISECOND
 COMMAND_WAIT_NS = 5 * SECOND

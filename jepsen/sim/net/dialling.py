@@ -6,18 +6,13 @@ Timers are never cancelled. Each carries the link's ``epoch`` or ``attempt`` cou
 nothing if that counter has since changed. Otherwise an old timeout could close a newer connection.
 """
 
-from __future__ import annotations
-
 from random import Random
-from typing import TYPE_CHECKING
 
 from ....base.errors import FencepostError
 from ....transport.wire.codec import Hello, Welcome
 from .link import Link
-
-if TYPE_CHECKING:
-    from .network import Network
-    from .transport import SimTransport
+lazy from .network import Network
+lazy from .transport import SimTransport
 
 
 class Dialling:

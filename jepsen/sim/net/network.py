@@ -3,12 +3,9 @@
 Message loss is silent. A broken connection is reported to the sender, as in the real transport.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from itertools import permutations
 from random import Random
-from typing import TYPE_CHECKING
 
 from ....base.errors import FrameInvalid
 from ....raft.core.messages import Message
@@ -19,10 +16,8 @@ from ..settings import NetworkSettings, tail_delay_ns
 from .bytestream import ByteStream, damaged, round_trip
 from .dialling import Dialling
 from .link import Link
-
-if TYPE_CHECKING:
-    from ..observer import Hooks
-    from .transport import SimTransport
+lazy from ..observer import Hooks
+lazy from .transport import SimTransport
 
 
 class Network:

@@ -4,10 +4,7 @@ As in the real transport, a node sends on the connection that it dialled. If it 
 connection that the peer dialled.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
-from typing import TYPE_CHECKING
 
 from ....base.errors import AcknowledgedLost, FencepostError
 from ....raft.core.messages import Message
@@ -20,9 +17,7 @@ from ....transport.wire.codec import Hello, Welcome
 from ....transport.wire.handshake import LocalNode, welcome_to_peer
 from ..process import Process
 from .link import Link
-
-if TYPE_CHECKING:
-    from .network import Network
+lazy from .network import Network
 
 
 class SimTransport:

@@ -4,12 +4,10 @@ The files can be ahead of the applied index, or behind it. So each node also has
 usual properties compare the model with the committed log, and ``MachineOnDisk`` compares the files with the model.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ....api.method import Request, method, serves
 from ....api.proposals.envelope import decode_result
@@ -31,10 +29,8 @@ from ..registers import Register
 from .model import DiskModel
 from .rows import enveloped
 from .store import Store, Stored, newest_content
-
-if TYPE_CHECKING:
-    from ..node import SimNode
-    from ..world import World
+lazy from ..node import SimNode
+lazy from ..world import World
 
 
 @method("registers.view", READ)

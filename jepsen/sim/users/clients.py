@@ -4,10 +4,8 @@ A client retries a command with the same operation id after the answer ``retry``
 plain proposal has no id, so the client cannot safely retry it if its outcome is unknown.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ....base.backoff import backoff
 from ....base.errors import FencepostError, NotLeader, OutcomeUnknown
@@ -21,9 +19,7 @@ from ....transport.wire.codec import ErrorBody, error_of
 from ..node import SimNode, node_at
 from ..streams import stream
 from .jobs import Fate, Invocation, Job, Kind, Reply
-
-if TYPE_CHECKING:
-    from ..world import World
+lazy from ..world import World
 
 TIMEOUT_NS = 3 * SECOND
 BACKOFF_NS = 50 * MILLISECOND

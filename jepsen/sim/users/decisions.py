@@ -4,12 +4,10 @@ The operator's resolutions are always correct. The operator looks at the resourc
 only if no attempt can still arrive.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from itertools import islice
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ....api.many import bounds_of
 from ....base.errors import StorageError
@@ -19,10 +17,8 @@ from ....outbox.state.listing import Filter, scan
 from ....outbox.state.record import FINAL, CommandRecord
 from ..streams import stream
 from .clients import Client
-
-if TYPE_CHECKING:
-    from ..node import SimNode
-    from ..world import World
+lazy from ..node import SimNode
+lazy from ..world import World
 
 PAUSE_NS = 1500 * SECOND // 1000
 """The mean time between two decisions."""

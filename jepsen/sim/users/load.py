@@ -1,10 +1,8 @@
 """A closed-loop workload: each client pauses, runs one random job to its end, and repeats."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from ....base.units import SECOND
 from ....outbox.dispatch.policy import OnDead
@@ -15,9 +13,7 @@ from ..streams import stream
 from .clients import Client
 from .decisions import Decisions
 from .jobs import Job
-
-if TYPE_CHECKING:
-    from ..world import World
+lazy from ..world import World
 
 KEYS = 2
 """The number of registers, and of lists."""

@@ -4,13 +4,11 @@ Unlike the clients in ``clients``, this one submits without waiting for earlier 
 order of a lane.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable, Collection
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ....base.units import MILLISECOND
 from ....client.engine import Engine
@@ -25,9 +23,7 @@ from ....transport.door import Door
 from ....transport.listener import ClientConnection, ClientListener
 from ..node import CLUSTER_ID, client_address, node_at
 from ..streams import stream
-
-if TYPE_CHECKING:
-    from ..world import World
+lazy from ..world import World
 
 LATENCY_MAX_NS = 5 * MILLISECOND
 
