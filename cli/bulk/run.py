@@ -5,7 +5,6 @@ strict (client/lanes.py), so that it sends nothing more of a lane after a row ha
 """
 
 import asyncio
-import math
 from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
 
@@ -44,7 +43,7 @@ class BulkRun:
         prepare: Callable[[], Awaitable[None]],
         explain: Callable[..., Awaitable[FencepostError]],
     ) -> None:
-        self.summary, summary.on_stop = summary, self._stop
+        self.summary = summary
         self._prepare, self._explain = prepare, explain
         self._client = client
         self._wait = wait
@@ -53,9 +52,6 @@ class BulkRun:
         self._on_end = on_end
         self._is_scheduled = is_scheduled
         self._on_progress = on_progress
-        self._last_line = math.inf
-        """The last line that may be sent."""
-        self._reading: asyncio.Timeout | None = None
         # For each lane, the future of its latest row. The future's result says whether the next row may be sent.
         self._lane_tail: dict[str, asyncio.Future[bool]] = {}
         self._first_with_id: dict[str, tuple[Command, asyncio.Task[None]]] = {}
@@ -64,13 +60,11 @@ class BulkRun:
     async def run(self, rows: AsyncIterator[Row | Refusal]) -> None:
         """Submit every row. If cancelled, rows in flight are counted as unknown."""
         async with asyncio.TaskGroup() as group:
-            try:
-                async with asyncio.timeout(None) as self._reading:
-                    await self._start_all(rows, group)
-            except TimeoutError:
-                pass  # The run has stopped, and does not wait for an open pipe's next line.
-            finally:
-                self._reading = None
+            # A run that has stopped does not wait for an open pipe's next line.
+            tasks = group.create_task(self._start_all(rows, group)), group.create_task(self.summary.has_stopped.wait())
+            await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+            for task in tasks:
+                task.cancel()
 
     async def _start_all(self, rows: AsyncIterator[Row | Refusal], group: asyncio.TaskGroup) -> None:
         room = asyncio.Semaphore(self._window)
@@ -117,7 +111,7 @@ class BulkRun:
             # Of two different commands with one id, the earlier line must win, even if it has to wait for its lane.
             if (first := self._first_with_id.get(row.command.operation_id)) and first[0] != row.command:
                 await asyncio.wait([first[1]])
-            if (before is not None and not await before) or row.line > self._last_line:
+            if (before is not None and not await before) or row.line > self.summary.last_line:
                 self._end(row, Fate.NOT_SUBMITTED)
                 return
             sent = True
@@ -197,8 +191,3 @@ class BulkRun:
     def _count(self, ending: LineOutcome, *, stops: bool = False) -> None:
         self.summary.count(ending, stops=stops)
         self._on_end(ending)
-
-    def _stop(self, last_line: int) -> None:
-        self._last_line = last_line
-        if self._reading is not None and not self._reading.expired():
-            self._reading.reschedule(0)

@@ -1,7 +1,8 @@
 """What has happened to each line of a bulk run, and the counts of the whole run."""
 
+import asyncio
+import math
 from collections import Counter
-from collections.abc import Callable
 from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any, NamedTuple
@@ -135,13 +136,14 @@ class Summary:
     """Whether someone has cancelled a selection of the run's rows."""
     withdrawn: int | None = None
     """How many more the run has then cancelled itself, or None if it could not."""
-    on_stop: Callable[[int], None] = lambda line: None
-    """Is called when the run stops, with the last line that may still be sent."""
+    last_line: float = math.inf
+    """The last line that may be sent."""
+    has_stopped: asyncio.Event = field(default_factory=asyncio.Event)
 
     def stop(self, why: str, last_line: int = 0, error: FencepostError | None = None) -> None:
         if not self.stopped:
-            self.stopped, self.first_error = why, error
-            self.on_stop(last_line)
+            self.stopped, self.last_line, self.first_error = why, last_line, error
+            self.has_stopped.set()
 
     def stop_as_cancelled(self) -> None:
         if not self.is_cancelled:  # This overrides an invalid line, before which the run would go on sending.

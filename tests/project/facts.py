@@ -109,12 +109,13 @@ KINDS: dict[str, tuple[str, str]] = {
     "TokenRevocation": ("`token revoke`", "name"),
     "CertificateRevocation": ("`cert revoke`", "serial"),
     "Submission": ("`submit`", "id, resource, effect, lane, wait, state, replayed, index, term, result, error"),
+    "SubmissionCheck": ("`submit --dry-run`", "id, state, replayed, replaces, error, unchecked"),
     "BulkSummary": (
         "`submit --bulk`",
         "`lines`, `submitted`, a count per outcome, `conflicts`, `resumed`, `replaced`, `failed_earlier`, "
         "`repeated`, `skipped`, `skipped_rows`, `sums` (by field: `all`, `accepted`), `formatted_numbers` and "
         "`ambiguous_dates` (the columns that are not plain), "
-        "`stopped`, `interrupted`, `unread`, `problems`, `reroutes` (switches between nodes), "
+        "`stopped`, `cancelled`, `withdrawn`, `interrupted`, `unread`, `problems`, `reroutes` (switches between nodes), "
         "`longest_reroute_s`",
     ),
     "BulkCheck": (
