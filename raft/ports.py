@@ -4,6 +4,8 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NamedTuple, Protocol
 
 from ..base.errors import AcknowledgedLost, StorageError
+
+# Clients import this module too, and importing the Raft core would slow their start.
 lazy from .core.entry import Entry, Snapshot
 lazy from .core.events import Persist
 lazy from .core.messages import Message

@@ -7,6 +7,7 @@ import os
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
+from typing import ClassVar
 
 from ...base.errors import Outcome
 from ...base.field_kinds import FieldKinds, kinds_of
@@ -37,7 +38,7 @@ class FileResource(BoundedAdapter):
     system.
     """
 
-    kind = "file"
+    kind: ClassVar[str] = "file"
     no_modes = ("a file system does not report who writes", "let only the nodes' user write to the folder")
 
     def __init__(

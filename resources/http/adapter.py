@@ -7,6 +7,7 @@ may have been applied is resent after the horizon. A ``naked`` resource sends no
 import contextlib
 import time
 from collections.abc import Callable, Mapping, Sequence
+from typing import ClassVar
 from urllib.parse import urljoin
 
 from ...base.errors import ModeRefused
@@ -56,7 +57,7 @@ class HttpResource(LocalFenceAdapter):
     the guarantee depends on that proxy's configuration.
     """
 
-    kind = "http"
+    kind: ClassVar[str] = "http"
     # A query's "not applied" is never final, because a request may still be on its way, even through a proxy.
     absence_is_final = False
     no_modes = (

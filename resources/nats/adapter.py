@@ -4,7 +4,7 @@ import base64
 import time
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
-from typing import Any
+from typing import Any, ClassVar
 
 from ...base.field_kinds import FieldKinds
 from ...base.metadata import trace_context
@@ -45,7 +45,7 @@ _UNSYNCED = (
 
 
 class NatsResource(LocalFenceAdapter):
-    kind = "nats"
+    kind: ClassVar[str] = "nats"
     guarantee = Guarantee.KEYED
     no_modes = ("a stream does not check tokens", "allow only fencepost's user to publish to the stream's subjects")
     retry_horizon_ns = 86_400 * SECOND

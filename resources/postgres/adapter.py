@@ -9,7 +9,7 @@ import contextlib
 import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from typing import Any
+from typing import Any, ClassVar
 
 from ...base.errors import FenceError
 from ...base.field_kinds import FieldKinds
@@ -62,7 +62,7 @@ RELEASE_TIMEOUT_S = 600
 class PostgresResource(LedgerAdapter):
     """A resource of kind ``postgres``."""
 
-    kind = "postgres"
+    kind: ClassVar[str] = "postgres"
 
     def __init__(
         self,

@@ -7,7 +7,7 @@ lose acknowledged writes, including the fence. It is then refused, or with ``all
 import asyncio
 import time
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any
+from typing import Any, ClassVar
 from urllib.parse import parse_qs
 
 from ...base.field_kinds import FieldKinds
@@ -50,7 +50,7 @@ class RedisResource(LedgerAdapter):
     server has replicas, which is checked with every batch.
     """
 
-    kind = "redis"
+    kind: ClassVar[str] = "redis"
     no_modes = (
         "Redis has no triggers that see other programs' writes",
         "use ACL SETUSER to let only fencepost's user write the resource's keys",

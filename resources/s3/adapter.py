@@ -7,7 +7,7 @@ import asyncio
 import secrets
 import time
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any
+from typing import Any, ClassVar
 
 import msgspec
 
@@ -52,7 +52,7 @@ class _Stored(msgspec.Struct, forbid_unknown_fields=True):
 class S3Resource(BoundedAdapter):
     """A resource of kind ``s3``."""
 
-    kind = "s3"
+    kind: ClassVar[str] = "s3"
     no_modes = (
         "a write by another program replaces the object, including its fence and counts",
         "in the bucket policy, grant s3:PutObject and s3:DeleteObject on the object only to the nodes' role",

@@ -6,7 +6,7 @@ import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, ClassVar
 
 import msgspec
 
@@ -88,7 +88,7 @@ class ServiceResource(HandlerAdapter):
     in this process and by the handlers' target.
     """
 
-    kind = "service"
+    kind: ClassVar[str] = "service"
     one_per_lane = _has_workers = True
 
     def __init__(self, settings: Settings, cluster_id: str, environment: Mapping[str, str]) -> None:

@@ -9,6 +9,7 @@ import json
 import sqlite3
 import time
 from collections.abc import Callable, Iterator, Sequence
+from typing import ClassVar
 
 from ...base.errors import FenceError, FencepostError, Outcome, ResourceUnavailable
 from ...base.field_kinds import FieldKinds
@@ -56,7 +57,7 @@ class SqliteResource(LedgerAdapter):
     and blocks its successor until it resumes or exits.
     """
 
-    kind = "sqlite"
+    kind: ClassVar[str] = "sqlite"
     _has_own_thread = True
 
     def __init__(

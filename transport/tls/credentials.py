@@ -18,6 +18,8 @@ from ..wire.codec import Hello
 from .checks import client_warnings
 from .contexts import Files
 from .layer import ClientLayer
+
+# These would load structlog, which is slower to import than the whole client.
 lazy from ..wire.handshake import LocalNode
 lazy from .node import NodeTls
 

@@ -117,8 +117,8 @@ class Users:
         streams = self._chance.choices(STREAMS, k=self._chance.choice([1, 1, 2, 5]))
         streams = streams if all(streams) else [""] * len(streams)
         records = [Named(next(self._names)) for _ in streams]
-        stream = streams if all(streams) else None
-        last = await _insist(partial(self._log.append, *records, id=records[0].name, stream=stream))
+        named = streams if all(streams) else None
+        last = await _insist(partial(self._log.append, *records, id=records[0].name, stream=named))
         start, keys = last + 1 - len(records), [""] * len(records)
         with suppress(RecordsTruncated):
             keys = [each.key for each in await _insist(partial(self._log.read, start, end=last))]
