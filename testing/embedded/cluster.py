@@ -245,8 +245,7 @@ class Cluster[M]:
             self.machines[name] = machine
             if self._outbox is not None:
                 self.outboxes[name] = self._outbox()
-            options: dict[str, Any] = self._options
-            node = Node(settings, machine, outbox=self.outboxes.get(name), **options)
+            node = Node(settings, machine, outbox=self.outboxes.get(name), **self._options)
             if self._claims is None and self._simulator is None:
                 await self._take_databases(node, self.outboxes.get(name) or Outbox())
             platform = Platform() if self._simulator is None else self._simulator.platform(self.folder / name)

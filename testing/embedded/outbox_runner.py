@@ -135,11 +135,7 @@ class OutboxRunner:
             self._travel.enter_context(time_machine.travel(time_ns / 1e9 + 0.001))
 
     def _run[T](self, work: Coroutine[Any, Any, T]) -> T:
-        try:
-            asyncio.get_running_loop()
-        except RuntimeError:
-            pass
-        else:
+        if asyncio._get_running_loop() is not None:
             work.close()
             raise ConfigurationError("an event loop is running", next_step="await drain_async() or advance_async()")
         return self._loop.run(work)

@@ -1,27 +1,18 @@
 """A string or a list that grows at its end: append, read, and write (replace the whole)."""
 
 from collections.abc import Hashable, Sequence
-from enum import Enum
 
 from ..operation import Operation, Status
-from ..values import thawed
 from .model import IMPOSSIBLE, Model
 from .reads import Reads, Value
 
-
-class Beyond(Enum):
-    """The type of :data:`BEYOND`."""
-
-    BEYOND = "beyond"
-
-
-BEYOND = Beyond.BEYOND
+BEYOND = sentinel("BEYOND")
 """Stands for every state that is not a prefix of any value that a client read. In such a state, no recorded read can be
 linearized until a write replaces the value.
 """
 
 
-class Append:
+class Append(Model):
     """The model of a string or list. It starts empty, and null counts as empty. ``append`` and ``sappend`` are
     synonyms.
 
@@ -98,12 +89,6 @@ class Append:
             [self._piece(each) for each in others if each.op != "read"],
         )
         return Append(self._kind, reads, only_grows=not writes or _first(writes, others)), operations
-
-    def shown(self, state: Hashable) -> object:
-        return thawed(state)
-
-    def remarks(self, operations: Sequence[Operation]) -> list[str]:
-        return []
 
     def _fits(self, value: object) -> bool:
         return isinstance(value, str) if self._kind is str else isinstance(value, (list, tuple))

@@ -24,7 +24,7 @@ class Alone(NamedTuple):
     rank: tuple[int, int]
 
 
-class Fenced:
+class Fenced(Model):
     """The model of a fenced resource (docs/guarantees.md).
 
     The token is checked before the operation id, so a deposed leader is answered "stale" even for an operation that it

@@ -1,19 +1,12 @@
 """The sequential specification that a history is checked against."""
 
 from collections.abc import Hashable, Sequence
-from enum import Enum
 from typing import Protocol
 
 from ..operation import Operation
+from ..values import thawed
 
-
-class Impossible(Enum):
-    """The type of :data:`IMPOSSIBLE`."""
-
-    IMPOSSIBLE = "impossible"
-
-
-IMPOSSIBLE = Impossible.IMPOSSIBLE
+IMPOSSIBLE = sentinel("IMPOSSIBLE")
 """Returned by ``step`` if the operation's recorded result is impossible in the given state. None cannot serve this
 purpose, because a register may hold null.
 """
@@ -26,16 +19,10 @@ class Model(Protocol):
     are not compared.
     """
 
-    @property
-    def name(self) -> str: ...
-
-    @property
-    def operations(self) -> frozenset[str]:
-        """The supported values of ``Operation.op``."""
-        ...
-
-    @property
-    def initial(self) -> Hashable: ...
+    name: str
+    operations: frozenset[str]
+    """The supported values of ``Operation.op``."""
+    initial: Hashable
 
     def step(self, state: Hashable, operation: Operation) -> Hashable:
         """The state after ``operation``, or :data:`IMPOSSIBLE`."""
@@ -60,10 +47,10 @@ class Model(Protocol):
 
     def shown(self, state: Hashable) -> object:
         """The state as a JSON value, for explanations."""
-        ...
+        return thawed(state)
 
     def remarks(self, operations: Sequence[Operation]) -> list[str]:
         """Describe the violations in one key's operations that can be found without a search. Each of them proves the
         history illegal.
         """
-        ...
+        return []

@@ -1,24 +1,16 @@
 """A register: read, write, and compare and set."""
 
 from collections.abc import Hashable, Sequence
-from enum import Enum
 
 from ..operation import CasValue, Operation, Status
-from ..values import Truth, thawed
+from ..values import Truth
 from .model import IMPOSSIBLE, Model
 
-
-class Unseen(Enum):
-    """The type of :data:`UNSEEN`."""
-
-    UNSEEN = "unseen"
-
-
-UNSEEN = Unseen.UNSEEN
+UNSEEN = sentinel("UNSEEN")
 """Stands for all written values that are never read or compared, which the search need not tell apart."""
 
 
-class Register:
+class Register(Model):
     """Holds one JSON value, initially null. A failed cas is a normal result."""
 
     name = "register"
@@ -64,9 +56,3 @@ class Register:
             return operation._replace(value=UNSEEN) if unseen else operation
 
         return self, [smaller(operation) for operation in operations]
-
-    def shown(self, state: Hashable) -> object:
-        return thawed(state)
-
-    def remarks(self, operations: Sequence[Operation]) -> list[str]:
-        return []
