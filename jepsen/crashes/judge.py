@@ -5,7 +5,7 @@ all.
 """
 
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 from random import Random
 from typing import NamedTuple
@@ -58,17 +58,12 @@ def known_after(plan: Plan, acknowledged: int, instance_id: str = "") -> Known:
 @contextmanager
 def opened(disk: Disk, root: Path, entropy: Callable[[int], bytes] | None = None) -> Iterator[Opened]:
     """Open the stores as a node does, and close them on exit."""
-    directory = open_directory(disk, root, entropy or Random("judge").randbytes)
-    store = None
-    try:
+    with closing(open_directory(disk, root, entropy or Random("judge").randbytes)) as directory:
         store, recovered = FileLogStore.open(directory, segment_bytes=SEGMENT_BYTES, seal_after_s=NEVER_S)
-        snapshots = FileSnapshotStore.open(directory)
-        check_log_follows(directory.snapshots_path, snapshots.newest(), recovered)
-        yield Opened(directory, store, snapshots, recovered, list(recovered.entries))
-    finally:
-        if store is not None:
-            store.close()
-        directory.close()
+        with closing(store):
+            snapshots = FileSnapshotStore.open(directory)
+            check_log_follows(directory.snapshots_path, snapshots.newest(), recovered)
+            yield Opened(directory, store, snapshots, recovered, list(recovered.entries))
 
 
 def judge(disk: Disk, root: Path, known: Known) -> list[str]:

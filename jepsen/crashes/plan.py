@@ -6,6 +6,7 @@ and installs snapshots, compacts the log, and executes commands at a resource.
 
 import hashlib
 from collections.abc import Callable
+from itertools import accumulate
 from random import Random
 from typing import NamedTuple
 
@@ -191,9 +192,7 @@ class _Planner:
         self.states += after
 
     def write(self, *writes: Write) -> None:
-        states: list[State] = []
-        for write in writes:
-            states.append(written(states[-1] if states else self.now, write))
+        _, *states = accumulate(writes, written, initial=self.now)
         self.step(Writes(writes), *states)
 
     # -- acts ---------------------------------------------------------------------------------------

@@ -7,6 +7,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from queue import SimpleQueue
 from random import Random
+from typing import Any
 
 from ...base.errors import StorageError
 from ...outbox.resource import AttemptStatus
@@ -159,18 +160,8 @@ class Workload:
         self._acknowledged = self._sequence
         for write in step.writes:
             self._sequence += 1
-            entries = list(write.entries)
-            self._store.append(
-                Persist(
-                    self._sequence,
-                    write.hard_state,
-                    write.truncate_from,
-                    entries,
-                    write.commit_index,
-                    write.reset,
-                    write.compact_to,
-                )
-            )
+            fields: dict[str, Any] = {**write._asdict(), "entries": list(write.entries)}
+            self._store.append(Persist(self._sequence, **fields))
         while True:
             if not self._threaded:
                 self._store.step()

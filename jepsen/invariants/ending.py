@@ -27,7 +27,7 @@ from ..sim.memory_resource import MemoryStore
 from ..sim.node import CLUSTER_ID, DATA_DIRECTORY, SimNode
 from ..sim.resource import OutsideResource
 from ..sim.users.jobs import Fate, Job
-from .histories import History, Past, is_list, of_fence, of_log, of_registers, repeated, unrequested
+from .histories import History, is_list, of_fence, of_log, of_registers, repeated, unrequested
 from .image import LogImage
 from .ledger import Ledger, as_requested
 from .observed import ObservedNode
@@ -177,9 +177,9 @@ def _check_clients(properties: Properties) -> None:
         raise PropertyViolated("history", f"proposals committed more than once, with their indexes: {twice}")
     _check_asked_for(properties, jobs)
     _check_against_log(of_log(jobs, ledger.first_index, ledger.committed, inherited_to))
-    past = Past(ledger.adopted_to, properties.reference.values_at(ledger.adopted_to))
+    before = properties.reference.values_at(ledger.adopted_to)
     values = properties.reference.at_end().registers.values
-    history = of_registers(jobs, ledger.committed, values, ledger.now_ns, past)
+    history = of_registers(jobs, ledger.slice(ledger.adopted_to + 1, ledger.last_index), values, ledger.now_ns, before)
     _check_against_log(history)
     keys: dict[int | str, list[Operation]] = {}
     for operation in settle(history.operations, history.committed):
@@ -234,9 +234,7 @@ def _judge(operations: list[Operation], model: Model) -> None:
 
 def _check_fence(resource: OutsideResource, known_before: MemoryStore | None) -> None:
     """Check that the resource's history is linearizable under the model of a fenced resource."""
-    if resource.spec.guarantee is not Guarantee.FENCED or any(
-        what.startswith("restored") for _, what in resource.events
-    ):
+    if resource.spec.guarantee is not Guarantee.FENCED or resource.was_restored:
         return
     operations = of_fence(resource, known_before)
     for violation in violations(operations):

@@ -37,25 +37,13 @@ def _status(job: Job) -> Status:
 # -- registers and lists --------------------------------------------------------------------------------
 
 
-class Past(NamedTuple):
-    """The state before the first client request."""
-
-    adopted_to: int = 0
-    """Entries up to this index were already committed."""
-    values: Mapping[str, Any] = {}
-    """The values of the registers and lists after those entries."""
-
-
-NO_PAST = Past()
-
-
 def of_registers(
-    jobs: Iterable[Job], committed: Iterable[Entry], values: Mapping[str, Any], now_ns: int, past: Past = NO_PAST
+    jobs: Iterable[Job], committed: Iterable[Entry], values: Mapping[str, Any], now_ns: int, before: Mapping[str, Any]
 ) -> History:
     """Build the history of the clients' operations on registers and lists. A read of each key is added at the end, with
-    the key's final value from ``values`` as its result.
+    the key's final value from ``values`` as its result. ``before`` has the values ahead of the ``committed`` entries.
     """
-    jobs, committed = list(jobs), [entry for entry in committed if entry.index > past.adopted_to]
+    jobs, committed = list(jobs), list(committed)
     positions = _positions(committed, EntryKind.EMBEDDED)
     history = History([], {})
     asked = Counter(job.data for job in jobs)
@@ -70,8 +58,8 @@ def of_registers(
             places = positions.get(job.data, ())
             history.committed[identity_of(operation)] = places[0] if places else None
     for key in keys:
-        if past.values.get(key) is not None:
-            history.operations.append(Operation("before", "write", key, past.values[key], None, -2, -1))
+        if before.get(key) is not None:
+            history.operations.append(Operation("before", "write", key, before[key], None, -2, -1))
         history.operations.append(Operation("the end", "read", key, None, values.get(key), now_ns, now_ns))
     for entry in unrequested(jobs, committed):
         operation = _asked_for(f"entry {entry.index}", entry.data, None, 0, None, Status.INFO)

@@ -233,12 +233,8 @@ class Properties(Observer):
     def _check_step(self, node: ObservedNode, event: Event, actions: Actions) -> None:
         """Check a step that may have changed the core."""
         self.steps_fully_checked += 1
-        try:
-            self._judge(node, event, actions)
-        except Exception as error:
-            # Report the error to the world. An error raised here would stop the node, but not always the run.
-            self.world.hooks.failed(error)
-            raise
+        # An error that was only raised here would stop the node, but not always the run.
+        self.world.hooks.call([self._judge], node, event, actions)
         raft = node.raft
         node.remember(state_of(raft))
         node.settled = is_settled(raft) and node.restoring is None
@@ -332,13 +328,8 @@ class Properties(Observer):
     # -- resources and clients ----------------------------------------------------------------------
 
     def on_effect(self, node: str, resource: str, token: FencingToken) -> None:
-        try:
-            self._notify("leaving", self._nodes[node], resource, token)
-        except Exception as error:
-            # Report the error to the world. If it were raised, the dispatcher would treat it as a failure of the
-            # resource.
-            self.world.hooks.failed(error)
-            raise
+        # The dispatcher would treat an error that was only raised here as a failure of the resource.
+        self.world.hooks.call(self._hooks["leaving"], self._nodes[node], resource, token)
 
     def on_resource(self, call: ResourceCall) -> None:
         resource = self.world.resources[call.resource]

@@ -16,6 +16,7 @@ lazy from ..sim.table import Database
 lazy from ..sim.users.jobs import Invocation, Reply
 lazy from .ledger import Ledger
 lazy from .observed import Leadership, ObservedNode
+lazy from .reference import Replay
 
 
 class PropertyViolated(Violation):
@@ -135,6 +136,35 @@ class Property:
 
     def finished(self) -> None:
         """The run is over: all faults are healed and all nodes are idle."""
+
+
+class Replaying(Property):
+    """A property that applies the committed entries to state machines of its own, one at a time."""
+
+    _replay: Replay | None = None
+
+    def incarnation_began(self, kept_index: int) -> None:
+        self._replay = None
+
+    def first_committed(self, node: ObservedNode, entries: Sequence[Entry], before: Summary) -> None:
+        if not self._is_needed():
+            return
+        is_current = self._replay is not None and self._replay.applier.last_applied >= entries[0].index - 1
+        replay = self._replay = self.ledger.reference.caught_up(self._replay, entries[0].index - 1)
+        if not is_current:
+            self._begin(replay)
+        for entry in entries:
+            if entry.index > replay.applier.last_applied:
+                self._apply(replay, entry)
+
+    def _is_needed(self) -> bool:
+        return True
+
+    def _begin(self, replay: Replay) -> None:
+        """Take over a state whose entries this property has not seen."""
+
+    def _apply(self, replay: Replay, entry: Entry) -> None:
+        raise NotImplementedError
 
 
 HOOKS = tuple(

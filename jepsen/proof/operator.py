@@ -69,8 +69,6 @@ class Procedure:
             self._steps.pop(0)
         if not self._steps:
             self.ended = True
-        elif configuration.is_joint and not configuration.auto_leave:
-            self._question = world.change_members()
         else:
             step = self._steps[0]
             self._question = world.change_members(*step.changes, transition=step.transition)

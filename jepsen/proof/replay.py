@@ -22,22 +22,16 @@ def run_plan(plan: Plan, *, mutant: str = "", events_max: int = EVENTS_MAX) -> t
     gc.collect()
     gc.disable()
     try:
-        return _run(plan, mutant, events_max)
+        with MUTANTS[mutant].plant() if mutant else nullcontext():
+            run = Run(plan)
+            run.world.agenda.events_max = events_max
+            with watchdog(lambda: run.world.agenda.last_order):
+                return run.run(), run
+    except Endless as endless:
+        failure = Failure("it does not end", run.world.now_ns, f"seed {plan.seed}: {endless}")
+        return run.result(failure, 0.0), run
     finally:
         gc.enable()
-
-
-def _run(plan: Plan, mutant: str, events_max: int) -> tuple[Result, Run]:
-    with MUTANTS[mutant].plant() if mutant else nullcontext():
-        run = Run(plan)
-        agenda = run.world.agenda
-        agenda.events_max = events_max
-        try:
-            with watchdog(lambda: agenda.last_order):
-                return run.run(), run
-        except Endless as endless:
-            failure = Failure("it does not end", run.world.now_ns, f"seed {plan.seed}: {endless}")
-            return run.result(failure, 0.0), run
 
 
 def shrink(plan: Plan, failure: Failure, *, mutant: str = "", tries_max: int = 200) -> Shrunk:

@@ -69,10 +69,9 @@ class Shrinker:
         """Drop everything after the failure, then halve the fault phase for as long as the plan still fails."""
         best = self._try(best, best.plan._replace(quiet_ns=0)) or best
         if best.failure.at_ns < best.plan.safety_ns:
-            plan = best.plan
-            late = [place for place, fault in enumerate(plan.faults) if fault.at_ns > best.failure.at_ns]
-            kept = plan.keeping(place for place in range(len(plan.faults)) if place not in late)
-            best = self._try(best, kept if late else plan) or best
+            early = [place for place, fault in enumerate(best.plan.faults) if fault.at_ns <= best.failure.at_ns]
+            if len(early) < len(best.plan.faults):
+                best = self._try(best, best.plan.keeping(early)) or best
         return self._repeat(best, lambda plan: plan._replace(safety_ns=_halved(plan.safety_ns)))
 
     def _repeat(self, best: Shrunk, reduce: Callable[[Plan], Plan]) -> Shrunk:

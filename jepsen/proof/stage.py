@@ -66,10 +66,8 @@ class Stage:
         self.tally: Tally = previous.tally if previous else Tally(self.properties.ledger)
         if previous is None:
             self.properties.add(self.tally)
-            self.properties.add(BoundedWait(self.properties.ledger))
-            self.properties.add(HonestHealth(self.properties.ledger))
-            self.properties.add(StallsAreReported(self.properties.ledger))
-            self.properties.add(NoFalseAlarm(self.properties.ledger))
+            for kind in (BoundedWait, HonestHealth, StallsAreReported, NoFalseAlarm):
+                self.properties.add(kind(self.properties.ledger))
         world.hooks.add(self.fault_checks)
         self.subscribers: Subscribers = previous.subscribers if previous else Subscribers(world)
         self.disaster: Disaster | None = None
@@ -251,7 +249,7 @@ class Stage:
     def _set_network_fault(self, key: object, settings: dict[str, Any]) -> None:
         self._network_faults[key] = settings
         merged = {name: value for each in self._network_faults.values() for name, value in each.items()}
-        self.world.network.set(self._base._replace(**merged))
+        self.world.network.settings = self._base._replace(**merged)
 
     # -- resources ----------------------------------------------------------------------------------
 
@@ -461,7 +459,7 @@ class Stage:
         recovery = disaster.recover(world)
         resubmitted = to_resubmit(world, self.properties.jobs, recovery.last_index)
         self.properties.begin_incarnation(recovery.last_index, recovery.last_term, forced=recovery.forced)
-        world.network.set(self._base)
+        world.network.settings = self._base
         stage = Stage(world, self)
         stage._destroyed = set(world.names) - set(recovery.members)
         for name in recovery.strangers:
@@ -489,7 +487,7 @@ class Stage:
         self.over = True
         self.contenders.heal()
         # A healthy network never delays a message long enough to cause an election.
-        world.network.set(self._base._replace(tail_max_ns=world.options.heartbeat_interval))
+        world.network.settings = self._base._replace(tail_max_ns=world.options.heartbeat_interval)
         world.network.heal()
         for name in list(world.clients_cut):
             world.mend_clients(name)

@@ -23,6 +23,13 @@ from ..sim.streams import stream
 from ..sim.world import World
 from .plan import Parameters, Plan
 
+RESOURCES = {
+    "ledger": (Guarantee.FENCED, 7, 1),
+    "wide": (Guarantee.FENCED, 2, 3),
+    "keyed": (Guarantee.KEYED, 5, 2),
+    "naked": (Guarantee.NAKED, 3, 1),
+}
+"""The guarantee, batch limit and concurrency of each resource that a plan can name."""
 POLICY = RetryPolicy(max_attempts=6, backoff_ns=50 * MILLISECOND, backoff_max_ns=2 * SECOND)
 ACTIVATION = ActivationPolicy(required=True, timeout_ns=10 * SECOND)
 LATENCIES = ResourceSettings(tail=0.004, tail_ns=30 * MILLISECOND, tail_max_ns=30 * SECOND)
@@ -56,41 +63,29 @@ def failing(share: float) -> Callable[[Attempt], bytes]:
     return credit
 
 
-def specs(
-    names: str,
-    share: float,
-    on_dead: str = "continue",
-    queryable: bool = False,
-    horizon_ns: int = 0,
-    rate: int = 0,
-    max_pending: int = 0,
-    one_per_lane: bool = False,
-    enqueues: bool = False,
-) -> list[ResourceSpec]:
-    effects = dict.fromkeys(("credit", "settle", "refund", *([PAY] if enqueues else [])), failing(share))
-    known = {
-        "ledger": ResourceSpec(
-            "ledger", effects, batch_limit=7, policy=POLICY, activation=ACTIVATION, settings=LATENCIES
-        ),
-        "wide": ResourceSpec(
-            "wide", effects, batch_limit=2, concurrency=3, policy=POLICY, activation=ACTIVATION, settings=LATENCIES
-        ),
-        "keyed": ResourceSpec("keyed", effects, Guarantee.KEYED, 5, 2, POLICY, ACTIVATION, LATENCIES),
-        "naked": ResourceSpec("naked", effects, Guarantee.NAKED, 3, 1, POLICY, ACTIVATION, LATENCIES),
-    }
-    dispatch = DispatchPolicy(on_dead=OnDead(on_dead), interval_ns=SECOND // rate if rate else 0, burst=BURST)
+def resource_of(name: str, settings: Parameters) -> ResourceSpec:
+    guarantee, batch_limit, concurrency = RESOURCES[name]
+    effects = ("credit", "settle", "refund", *([PAY] if settings.get("enqueues") else []))
+    rate, max_pending = int(settings.get("rate", 0)), int(settings.get("max_pending", 0))
+    on_dead = OnDead(str(settings.get("on_dead", "continue")))
+    dispatch = DispatchPolicy(on_dead=on_dead, interval_ns=SECOND // rate if rate else 0, burst=BURST)
     if max_pending:
         dispatch = replace(dispatch, limits=Limits(max_pending))
-    known = {
-        name: spec._replace(dispatch=dispatch, queryable=queryable and spec.guarantee is Guarantee.FENCED)
-        for name, spec in known.items()
-    }
-    for name in ("ledger", "wide", "keyed"):
-        known[name] = known[name]._replace(one_per_lane=one_per_lane)
-    if horizon_ns:
-        limited = replace(dispatch, horizon_ns=horizon_ns)
-        known["keyed"] = known["keyed"]._replace(dispatch=limited, key_lifetime_ns=horizon_ns + KEY_MARGIN_NS)
-    return [known[name] for name in names.split()]
+    horizon_ns = int(settings.get("horizon_s", 0)) * SECOND if guarantee is Guarantee.KEYED else 0
+    return ResourceSpec(
+        name,
+        dict.fromkeys(effects, failing(float(settings["failing"]))),
+        guarantee,
+        batch_limit,
+        concurrency,
+        POLICY,
+        ACTIVATION,
+        LATENCIES,
+        replace(dispatch, horizon_ns=horizon_ns) if horizon_ns else dispatch,
+        queryable=bool(settings.get("queryable")) and guarantee is Guarantee.FENCED,
+        key_lifetime_ns=horizon_ns and horizon_ns + KEY_MARGIN_NS,
+        one_per_lane=bool(settings.get("one_per_lane")) and guarantee is not Guarantee.NAKED,
+    )
 
 
 def on_end_of(settings: Parameters) -> OnEndByEffect:
@@ -128,17 +123,7 @@ def world_of(plan: Plan) -> World:
         plan.seed,
         plan.nodes,
         options=options_of(settings),
-        resources=specs(
-            str(settings["resources"]),
-            float(settings["failing"]),
-            str(settings.get("on_dead", "continue")),
-            bool(settings.get("queryable", 0)),
-            int(settings.get("horizon_s", 0)) * SECOND,
-            int(settings.get("rate", 0)),
-            int(settings.get("max_pending", 0)),
-            bool(settings.get("one_per_lane", 0)),
-            bool(settings.get("enqueues", 0)),
-        ),
+        resources=[resource_of(name, settings) for name in str(settings["resources"]).split()],
         source=bool(settings.get("source", 0)),
         keep_rows=bool(settings.get("keep_rows", 0)),
         stall_after_ns=int(settings.get("stall_after_s", 0)) * SECOND or STALL_AFTER_NS,

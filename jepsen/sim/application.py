@@ -54,9 +54,7 @@ class Application(Registers):
         return self.journal.commands
 
     def check_proposal(self, data: bytes) -> bytes:
-        if not data.startswith(FOR_REGISTERS):
-            return self.embedded.check_proposal(data)
-        return data
+        return data if data.startswith(FOR_REGISTERS) else self.embedded.check_proposal(data)
 
     def apply(self, entry: Entry) -> bytes:
         if entry.data.startswith(FOR_REGISTERS):

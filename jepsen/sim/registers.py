@@ -51,7 +51,7 @@ class Registers:
                 self.values[key] = value
                 return b"true"
             case ["append", str(key), value]:
-                # Copy the list, because a snapshot may still refer to the old one.
+                # Copy the list, because a reader may still refer to the old one.
                 self.values[key] = [*(self.values.get(key) or []), value]
         return b"null"
 
@@ -64,14 +64,7 @@ class Registers:
         return b"\x01" + hashlib.blake2b(state.encode(), digest_size=8).digest()
 
     def snapshot(self) -> Iterable[bytes]:
-        values, entries = dict(self.values), self.entries
-
-        def chunks() -> Iterable[bytes]:
-            yield b"%d\n" % entries
-            for key, value in values.items():
-                yield json.dumps([key, value]).encode() + b"\n"
-
-        return chunks()
+        return [b"%d\n" % self.entries, *(json.dumps(item).encode() + b"\n" for item in self.values.items())]
 
     def prepare(self, chunks: Iterable[bytes]) -> tuple[int, dict[str, Any]]:
         """Decode a snapshot's chunks, ready to be restored. Raises :class:`StorageCorrupt` if they are invalid."""

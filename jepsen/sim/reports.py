@@ -18,9 +18,6 @@ class Reports:
         self._made[follow_up.id] = self._made.get(follow_up.id, frozenset()) | {(follow_up.term, follow_up.time_ns)}
         self._by_id.setdefault(follow_up.id, (incarnation, follow_up))
 
-    def copy_from(self, other: Reports) -> None:
-        self._by_id, self._made = dict(other._by_id), dict(other._made)
-
     def repeats(self, operation_id: str) -> int:
         """How often a log that had lost this follow-up has created it again, under the same id."""
         return max(len(self._made.get(operation_id, ())) - 1, 0)

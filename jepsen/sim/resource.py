@@ -133,8 +133,7 @@ class OutsideResource:
         self.settings = spec.settings
         self.store = MemoryStore()
         self.calls: list[ResourceCall] = []
-        self.events: list[tuple[int, str]] = []
-        """(time, description) of restarts, restores and outages."""
+        self.was_restored = False
         self.lost_effects: set[str] = set()
         """The operation ids of the effects that a restore has ever undone."""
         self.zombies = 0
@@ -170,17 +169,14 @@ class OutsideResource:
 
     def go_down(self) -> None:
         """Break all connections and refuse new calls."""
-        self._note("down")
         self.store.down = True
         self._break_connections()
 
     def come_up(self) -> None:
-        self._note("up")
         self.store.down = False
 
     def restart(self) -> None:
         """Break all connections. A call in flight may still execute, but gets no answer."""
-        self._note("restarted")
         self.hanging = False
         for request in self._held:
             self._expected.pop(request, None)
@@ -189,12 +185,10 @@ class OutsideResource:
 
     def hang(self) -> None:
         """Hold incoming calls until ``go_on`` or ``restart``."""
-        self._note("hangs")
         self.hanging = True
 
     def go_on(self) -> None:
         """Execute the held calls."""
-        self._note("goes on")
         self.hanging = False
         held, self._held = self._held, []
         for request in held:
@@ -212,15 +206,12 @@ class OutsideResource:
 
     def restore(self, backup: MemoryStore) -> None:
         """Restore a backup, which also rolls back the fence and the deduplication records."""
-        self._note(f"restored to {len(backup.operations)} of {len(self.store.operations)} operations")
+        self.was_restored = True
         self.lost_effects |= {name for _, name in set(self.store.effects).difference(backup.effects)}
         vars(self.store).update({name: copy(value) for name, value in vars(backup).items()}, down=self.store.down)
         for hook in self.hooks.on_restored:
             hook(self)
         self._break_connections()
-
-    def _note(self, what: str) -> None:
-        self.events.append((self.outside.agenda.now_ns, what))
 
     def _break_connections(self) -> None:
         self._connections += 1

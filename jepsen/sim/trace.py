@@ -83,10 +83,5 @@ class Trace:
 
 def _describe(actions: Actions) -> list[object]:
     """The non-empty outputs of a core step, in the order in which the node carries them out."""
-    items: list[object] = [*actions.persist, *actions.sends]
-    for name in actions.__slots__:
-        value = getattr(actions, name)
-        if name in ("persist", "sends") or not value:
-            continue
-        items.append(f"{name}: {value}")
-    return items
+    others = {name: getattr(actions, name) for name in actions.__slots__ if name not in ("persist", "sends")}
+    return [*actions.persist, *actions.sends, *(f"{name}: {value}" for name, value in others.items() if value)]

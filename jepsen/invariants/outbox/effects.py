@@ -180,7 +180,7 @@ class OutcomeRecorded(Property):
 
     def _check(self, operation: CommandRecord, resource: OutsideResource) -> None:
         count = self._effects.get((resource.name, operation.operation_id), 0)
-        restored = any(what.startswith("restored") for _, what in resource.events)
+        restored = resource.was_restored
         state, guarantee = operation.state, resource.spec.guarantee
         stopped = operation.deadline_ns or operation.cancel_ns
         at = f"at {guarantee.value} resource {resource.name}"

@@ -5,7 +5,6 @@ so a restore takes it back together with the outbox. Other properties compare ea
 """
 
 import json
-from collections.abc import Sequence
 from typing import Any
 
 from msgspec.structs import replace
@@ -17,43 +16,21 @@ from ....outbox.state.on_end import MACHINE
 from ....outbox.state.record import TERMINAL, CommandRecord
 from ....outbox.state.state import OutboxState
 from ....raft.core.entry import Entry, EntryKind
-from ....raft.core.invariants import Summary
 from ...sim.enqueuing import Change, Step, change_in, endings_in
 from ...sim.resource import OutsideResource, ResourceCall
 from ..ledger import Ledger, is_outbox
 from ..observed import ObservedNode
-from ..property import Property
+from ..property import Replaying
 from ..reference import Replay
 from .calls import effects_of, text
 
 
-class _Replaying(Property):
-    """Applies the committed entries one at a time, in the runs whose machine enqueues."""
-
-    _replay: Replay | None = None
-
-    def incarnation_began(self, kept_index: int) -> None:
-        self._replay = None
-
-    def first_committed(self, node: ObservedNode, entries: Sequence[Entry], before: Summary) -> None:
-        if not self.ledger.world.enqueues:
-            return
-        is_current = self._replay is not None and self._replay.applier.last_applied >= entries[0].index - 1
-        replay = self._replay = self.ledger.reference.caught_up(self._replay, entries[0].index - 1)
-        if not is_current:
-            self._begin(replay)
-        for entry in entries:
-            if entry.index > replay.applier.last_applied:
-                self._apply(replay, entry)
-
-    def _begin(self, replay: Replay) -> None:
-        """Take over a state whose entries this property has not seen."""
-
-    def _apply(self, replay: Replay, entry: Entry) -> None:
-        raise NotImplementedError
+class _OfEnqueuing(Replaying):
+    def _is_needed(self) -> bool:
+        return self.ledger.world.enqueues
 
 
-class ExactCommands(_Replaying):
+class ExactCommands(_OfEnqueuing):
     """Each applied change has exactly its commands and cancellations, on every node.
 
     A default id repeats only if a command ends in the same state again, and the machine enqueues something for that, or
@@ -142,7 +119,7 @@ class ExactCommands(_Replaying):
             raise self.broken(f"these never left the queue: {self._owed}")
 
 
-class EndingOnce(_Replaying):
+class EndingOnce(_OfEnqueuing):
     """The machine applies each follow-up that is addressed to it once, or never if an operator has cancelled it.
 
     ``OneFollowUp`` checks that each ending has one follow-up.
@@ -175,7 +152,7 @@ class EndingOnce(_Replaying):
             raise self.broken(f"these follow-ups never finished: {list(pending.values())}")
 
 
-class TrueCancellation(_Replaying):
+class TrueCancellation(_OfEnqueuing):
     """No command both ends as cancelled and takes effect, even if a backup had its cancellation still in the queue.
 
     A command whose cancellation was enqueued before the command got its index takes effect only if it is redriven.

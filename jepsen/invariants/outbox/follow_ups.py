@@ -5,7 +5,6 @@ that fails to write those definitions to the log. The properties in ``effects`` 
 """
 
 import json
-from collections.abc import Sequence
 
 from ....outbox.state.bookkeeping import HISTORY_ROWS_MAX
 from ....outbox.state.causes import Cause
@@ -16,23 +15,20 @@ from ....outbox.state.loss_table import LossStatus, Lost
 from ....outbox.state.on_end import MACHINE, OnEndInLane, is_follow_up_id
 from ....outbox.state.record import CommandRecord
 from ....outbox.state.state import FollowUp
-from ....raft.core.entry import Entry, EntryKind
-from ....raft.core.invariants import Summary
+from ....raft.core.entry import Entry
 from ...sim.resource import OutsideResource, ResourceCall
 from ..ledger import Ledger, is_outbox
-from ..observed import ObservedNode
-from ..property import Property
+from ..property import Replaying
 from ..reference import Replay
 from .calls import effects_of, text
 
 
-class OneFollowUp(Property):
+class OneFollowUp(Replaying):
     name = "one follow-up"
     spans_incarnations = True
 
     def __init__(self, ledger: Ledger) -> None:
         super().__init__(ledger)
-        self._replay: Replay | None = None
         self._ids: dict[str, tuple[Entry, FollowUp]] = {}
         """Each follow-up and the entry that created it, by id. It includes follow-ups that were lost in a restore."""
         self._first_ids: dict[tuple[str, bytes, str, int], str] = {}
@@ -69,13 +65,8 @@ class OneFollowUp(Property):
                     raise self.broken(f"{attempt.operation_id!r} took effect after a newer ending, in {text(call)}")
                 self._delivered[key] = index
 
-    def first_committed(self, node: ObservedNode, entries: Sequence[Entry], before: Summary) -> None:
-        if not self.ledger.world.on_end:
-            return
-        replay = self._replay = self.ledger.reference.caught_up(self._replay, entries[0].index - 1)
-        for entry in entries:
-            if entry.index > replay.applier.last_applied:
-                self._apply(replay, entry)
+    def _is_needed(self) -> bool:
+        return bool(self.ledger.world.on_end)
 
     def _apply(self, replay: Replay, entry: Entry) -> None:
         machine = replay.machine
@@ -88,7 +79,7 @@ class OneFollowUp(Property):
             states[placed] = CommandState.COMMITTED
         if is_outbox(entry, ABANDON) and isinstance(abandon := decode(entry.data), Abandon):
             waiting = [each for each in waiting if each.id not in abandon.ids]
-        if waiting and entry.kind == EntryKind.OUTBOX and entry.data[1] == ENQUEUE:
+        if waiting and is_outbox(entry, ENQUEUE):
             self._enqueued(entry, waiting.pop(0), machine.by_index.get(entry.index))
         now = _waiting(replay)
         if now[: len(waiting)] != waiting:

@@ -4,7 +4,7 @@ The rules are deliberately implemented a second time here. Comparing replicas wo
 machine, because all replicas share it.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from typing import NamedTuple
 
 from ....base.token import FencingToken
@@ -34,10 +34,8 @@ from ....outbox.state.record import FINAL, CommandRecord
 from ....outbox.state.transitions import AttemptVerdict, Ruling
 from ....outbox.state.uncertainty import LOOKED_AHEAD
 from ....raft.core.entry import Entry, EntryKind
-from ....raft.core.invariants import Summary
 from ..ledger import Ledger
-from ..observed import ObservedNode
-from ..property import Property
+from ..property import Replaying
 from ..reference import Replay
 
 _FREE = (CommandState.COMMITTED, CommandState.RETRY_WAIT)
@@ -110,20 +108,13 @@ def command_state(operation: CommandRecord) -> RuleState:
     )
 
 
-class OutboxRules(Property):
+class OutboxRules(Replaying):
     name = "outbox"
 
     def __init__(self, ledger: Ledger) -> None:
         super().__init__(ledger)
-        self._replay: Replay | None = None
         self._unfinished: dict[str, list[CommandRecord]] = {}
         """By resource, at the point of the entry that the check has reached. One entry can cancel many commands."""
-
-    def first_committed(self, node: ObservedNode, entries: Sequence[Entry], before: Summary) -> None:
-        replay = self._replay = self.ledger.reference.caught_up(self._replay, entries[0].index - 1)
-        for entry in entries:
-            if entry.index > replay.applier.last_applied:
-                self._apply(replay, entry)
 
     def _apply(self, replay: Replay, entry: Entry) -> None:
         made = decode(entry.data) if entry.kind == EntryKind.OUTBOX else None
@@ -426,7 +417,7 @@ def _after_cancel(
     if was.state not in _FREE and replay.machine.losses.status(Lost.EFFECT, made.operation_id) is LossStatus.OPEN:
         return unwanted
     if was.state not in _FREE:
-        return unwanted if made.also_in_doubt and was.state is CommandState.IN_DOUBT else was
+        return was
     if made.absent:
         return cancelled._replace(maybe_applied=False)
     fenced = _is_fenced(replay, operation)

@@ -39,8 +39,6 @@ class DurableBeforeSaid(Property):
                 is_in_log = node.node.driver and node.disk.term_at(snapshot.last_index) == snapshot.last_term
                 if not is_in_log and (held is None or held.last_index < snapshot.last_index):
                     raise self.broken(f"{node} sends {to} a snapshot of {snapshot.last_index}; its disk has {held}")
-            case _:
-                pass
 
     def _check_acknowledged(self, node: ObservedNode, to: str, term: int, index: int) -> None:
         """The node's disk must match the log of that term's leader up to ``index``."""

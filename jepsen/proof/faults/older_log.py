@@ -1,5 +1,6 @@
 """All nodes start on the wrong disks. The run follows both ways out: the right disks, and the printed remedy."""
 
+from copy import deepcopy
 from functools import partial
 
 from ....base.units import SECOND
@@ -88,12 +89,12 @@ def _second_world(world: World, database: Database, disks: dict[str, SimDisk]) -
     assert second.database is not None
     second.database.copy_from(database)
     second.submitted = dict(world.submitted)
-    second.reports.copy_from(world.reports)
+    second.reports = deepcopy(world.reports)
     second.database.withdrawn = set(world.submitted) - database.commands()
     for name, resource in world.resources.items():
         vars(second.resources[name].store).update(vars(resource.backup()))
         second.resources[name].lost_effects = set(resource.lost_effects)
-        second.resources[name].events = list(resource.events)
+        second.resources[name].was_restored = resource.was_restored
     for name in world.names:
         if name not in second.hosts:
             second.add_node(name)

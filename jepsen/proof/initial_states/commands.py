@@ -25,15 +25,13 @@ def _command(log: Log, term: int, number: int, resource: OutsideResource, lane: 
     return log.outbox(term, command), command
 
 
-def _dispatch(log: Log, token: FencingToken, resource: OutsideResource, index: int, attempt: int = 1) -> None:
-    log.outbox(token.term, Dispatch(resource.name, token, [DispatchRow(index, attempt)]))
+def _dispatch(log: Log, token: FencingToken, resource: OutsideResource, index: int) -> None:
+    log.outbox(token.term, Dispatch(resource.name, token, [DispatchRow(index, 1)]))
 
 
-def _attempt(log: Log, index: int, command: Command, number: int = 1) -> Attempt:
-    return Attempt(
-        command.operation_id, index, log.entries[index - 1].term, command.effect, command.lane, command.payload,
-        digest(command), number,
-    )  # fmt: skip
+def _attempt(index: int, command: Command) -> Attempt:
+    """The first attempt of a command of term 1."""
+    return Attempt(command.operation_id, index, 1, command.effect, command.lane, command.payload, digest(command), 1)
 
 
 def _everywhere(past: Past, log: Log, term: int, leader: str, *, back: int = 0) -> None:
@@ -67,7 +65,7 @@ def effect_unrecorded(past: Past) -> None:
         index, command = _command(log, 1, number, resource, "lane1")
         if resource.spec.guarantee is not Guarantee.FENCED:
             _dispatch(log, token, resource, index)
-        past.call(resource, "execute", token, leader, (_attempt(log, index, command),))
+        past.call(resource, "execute", token, leader, (_attempt(index, command),))
         _command(log, 1, number + 100, resource, "lane1")
     _everywhere(past, log, 1, leader)
 
@@ -82,7 +80,7 @@ def in_doubt(past: Past) -> None:
     index, command = _command(log, 1, 1, naked, "lane1")
     _dispatch(log, token, naked, index)
     if past.random.random() < 0.5:
-        past.call(naked, "execute", token, first, (_attempt(log, index, command),))
+        past.call(naked, "execute", token, first, (_attempt(index, command),))
     _command(log, 1, 2, naked, "lane1")
     _command(log, 1, 3, naked)
     _become_leader(past, log, 2, second)

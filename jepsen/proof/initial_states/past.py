@@ -80,9 +80,7 @@ class Disk(NamedTuple):
     voted_for: str = ""
     commit_index: int = 0
     snapshot_at: int = 0
-    """The last index covered by a snapshot; 0 if there is none."""
-    compacted_to: int = 0
-    """Entries up to this index have been compacted."""
+    """The last index covered by a snapshot, up to which the log is compacted; 0 if there is none."""
 
 
 class Past:
@@ -160,18 +158,12 @@ class Past:
         store, _ = FileLogStore.open(directory, segment_bytes=self.world.disk_settings.segment_bytes)
         store.start_stepped(lambda sequence: None, _raise)
         snapshot = self._write_snapshot(directory, disk) if disk.snapshot_at else None
-        entries = disk.log.entries
-        if snapshot is not None and disk.compacted_to >= disk.snapshot_at:
-            writes = [Persist(1, HardState(disk.term, disk.voted_for), 0, [], 0, reset=snapshot)]
-            entries = entries[disk.snapshot_at :]
-        else:
-            writes = [Persist(1, HardState(disk.term, disk.voted_for), 0, [], 0)]
+        entries = disk.log.entries[disk.snapshot_at :]
+        writes = [Persist(1, HardState(disk.term, disk.voted_for), 0, [], 0, reset=snapshot)]
         for start in range(0, len(entries), 4):
             part = entries[start : start + 4]
             known = min(disk.commit_index, part[-1].index)
             writes.append(Persist(len(writes) + 1, None, 0, part, known))
-        if snapshot is not None and disk.compacted_to and disk.compacted_to < disk.snapshot_at:
-            writes.append(Persist(len(writes) + 1, None, 0, [], disk.commit_index, compact_to=disk.compacted_to))
         for write in writes:
             store.append(write)
             store.step()
@@ -192,7 +184,6 @@ def _raise(error: BaseException) -> None:
 
 
 class InitialState(NamedTuple):
-    name: str
     build: Callable[[Past], None]
     needs: tuple[str, ...]
     """The resources that this state requires."""
@@ -206,7 +197,7 @@ def initial_state(name: str, *needs: str) -> Callable[[Callable[[Past], None]], 
     """Register the decorated function as the builder of an initial state."""
 
     def enter(build: Callable[[Past], None]) -> Callable[[Past], None]:
-        INITIAL_STATES[name] = InitialState(name, build, needs)
+        INITIAL_STATES[name] = InitialState(build, needs)
         return build
 
     return enter

@@ -13,14 +13,7 @@ def snapshot_conflicting_suffix(past: Past) -> None:
     past.lead(1, behind)
     past.lead(2, others[0])
     for name in others:
-        past.disks[name] = Disk(
-            good,
-            2,
-            others[0],
-            commit_index=good.last_index,
-            snapshot_at=good.last_index - 2,
-            compacted_to=good.last_index - 2,
-        )
+        past.disks[name] = Disk(good, 2, others[0], commit_index=good.last_index, snapshot_at=good.last_index - 2)
     past.disks[behind] = Disk(conflicting, 1, behind, commit_index=3)
 
 
@@ -31,5 +24,5 @@ def behind_compacted_log(past: Past) -> None:
     log = Log().extended(1, 40)
     past.lead(1, others[0])
     for name in others:
-        past.disks[name] = Disk(log, 1, others[0], commit_index=41, snapshot_at=38, compacted_to=38)
+        past.disks[name] = Disk(log, 1, others[0], commit_index=41, snapshot_at=38)
     past.disks[behind] = Disk(log.up_to(past.random.randint(1, 5)), 1, others[0], commit_index=1)

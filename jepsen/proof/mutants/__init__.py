@@ -1,44 +1,29 @@
 """One-line bugs for every part of the product and for its checkers. ``make prove`` must catch every one."""
 
-from . import (
-    answers,
-    checkers,
-    effects,
-    enqueuing,
-    features,
-    follow_ups,
-    invariants,
-    machines,
-    outbox,
-    protocol,
-    resource,
-    scopes,
-    sources,
-    storage,
-    transport,
-)
+from importlib import import_module
+
 from .mutant import Mutant
 
+_MODULES = (
+    "protocol",
+    "storage",
+    "transport",
+    "machines",
+    "outbox",
+    "follow_ups",
+    "effects",
+    "enqueuing",
+    "answers",
+    "features",
+    "sources",
+    "resource",
+    "scopes",
+    "checkers",
+    "invariants",
+)
+
 MUTANTS: dict[str, Mutant] = {
-    mutant.name: mutant
-    for part in (
-        protocol,
-        storage,
-        transport,
-        machines,
-        outbox,
-        follow_ups,
-        effects,
-        enqueuing,
-        answers,
-        features,
-        sources,
-        resource,
-        scopes,
-        checkers,
-        invariants,
-    )
-    for mutant in part.MUTANTS
+    mutant.name: mutant for module in _MODULES for mutant in import_module(f".{module}", __name__).MUTANTS
 }
 """All mutants, by name."""
 

@@ -46,11 +46,8 @@ class RecordedResource:
         self.store = MemoryStore()
         self.store.fences = {fence.resource: fence for fence in record.ledger.fences}
         self.inner = SimpleNamespace(effects=frozenset(EFFECTS))
-        self.events: list[tuple[int, str]] = []
-        """Restarts and restores, as a simulated resource lists them.
-
-        Always empty: real runs never restore a resource.
-        """
+        self.was_restored = False
+        """Real runs never restore a resource."""
 
 
 class Recorded:

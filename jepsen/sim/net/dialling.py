@@ -200,7 +200,7 @@ class Dialling:
             return
         self._outside.call_after_ns(self._network.settings.connect_timeout_ns, self._timed_out, link, link.attempt)
         link.dialling = True
-        hello = sender.hello_to(link.to)
+        hello = sender.identities.hello_to(link.to)
         receiver.loop.call_after_ns(self.latency_ns(), self._greet, link, link.attempt, receiver, hello)
 
     @staticmethod

@@ -39,9 +39,6 @@ class Network:
         self.settings = settings
         self.dialling = Dialling(self, chance)
 
-    def set(self, settings: NetworkSettings) -> None:
-        self.settings = settings
-
     def link(self, source: str, to: str) -> Link:
         found = self.links.get((source, to))
         if found is None:

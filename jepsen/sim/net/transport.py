@@ -86,9 +86,6 @@ class SimTransport:
 
     # -- handshakes ---------------------------------------------------------------------------------
 
-    def hello_to(self, peer: str) -> Hello:
-        return self.identities.hello_to(peer)
-
     def greeted(self, hello: Hello) -> Welcome:
         """Answer the hello of a peer that dialled this node. Raises an error if this node rejects the peer."""
         self.identities.check_hello(hello)

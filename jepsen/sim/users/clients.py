@@ -92,14 +92,11 @@ class Client:
     ) -> Job:
         resource = resource or next(iter(self.world.resources))
         data = encode(Command(operation_id, resource, effect, lane, payload, not_before_ns, deadline_ns))
-        job = Job(
-            self.name, Kind.SUBMIT, operation_id, data=data, resource=resource, lane=lane, payload=payload, wait=wait
-        )
-        return self._begin(job, at)
+        return self._begin(Job(self.name, Kind.SUBMIT, operation_id, data, wait=wait), at)
 
     def repeat(self, command: Command, wait: Wait, *, at: str) -> Job:
         """Resubmit a command once, to learn its outcome."""
-        job = Job(self.name, Kind.SUBMIT, command.operation_id, encode(command), command.resource, wait=wait, once=True)
+        job = Job(self.name, Kind.SUBMIT, command.operation_id, encode(command), wait=wait, once=True)
         return self._begin(job, at)
 
     def submit_garbage(self, data: bytes, *, at: str) -> Job:

@@ -70,9 +70,6 @@ class Job:
     """The operation id of a command, or else a name that is unique in the history."""
     data: bytes = b""
     """The log entry."""
-    resource: str = ""
-    lane: str = ""
-    payload: bytes = b""
     wait: Wait = Wait.COMMITTED
     method: str = ""
     parameters: dict[str, Any] = field(default_factory=dict)

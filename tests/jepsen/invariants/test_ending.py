@@ -164,7 +164,7 @@ def test_properties_accept_preexisting_data(snapshot_entries: int) -> None:
             host.disk.restore(disks[name])
         for name, resource in world.resources.items():
             resource.restore(stores[name])
-            resource.events.clear()
+            resource.was_restored = False
         all_properties(world)
         world.start_all()
         later = Scene(world, properties_of(world))
@@ -200,7 +200,7 @@ def test_register_history_has_results_and_positions() -> None:
         stale = it.world.client("stale").read("r", consistency="stale")
         it.world.run_until(lambda: read.done and stale.done and lost.done)
         lost.fate = Fate.UNKNOWN
-        history = of_registers(it.properties.jobs, it.ledger.committed, {"r": 2, "l": ["x", "y"]}, it.world.now_ns)
+        history = of_registers(it.properties.jobs, it.ledger.committed, {"r": 2, "l": ["x", "y"]}, it.world.now_ns, {})
         by_process = {operation.process: operation for operation in history.operations}
         assert by_process["held"].out is True
         assert by_process["failed"].out is False

@@ -264,7 +264,7 @@ def with_a_past() -> Iterator[Scene]:
     with World(3, 3) as world:
         resource = world.resources["ledger"]
         resource.restore(past)
-        resource.events.clear()
+        resource.was_restored = False
         stored = resource.store.fences["ledger"]
         resource.store.fences["ledger"] = stored._replace(token=FencingToken(1, 3))
         properties = all_properties(world)

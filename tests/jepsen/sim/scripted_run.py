@@ -53,10 +53,8 @@ def _links(world: World) -> None:
 
 
 def _messages(world: World) -> None:
-    world.network.set(
-        NetworkSettings(
-            tail=0.05, ordered=False, loss=0.05, duplication=0.05, stale=0.05, stale_max_ns=9 * SECOND, corruption=0.01
-        )
+    world.network.settings = NetworkSettings(
+        tail=0.05, ordered=False, loss=0.05, duplication=0.05, stale=0.05, stale_max_ns=9 * SECOND, corruption=0.01
     )
     world.run_for(4 * SECOND)
 
@@ -117,7 +115,7 @@ def _resources(world: World) -> None:
 
 def _mend(world: World) -> None:
     world.network.heal()
-    world.network.set(NetworkSettings())
+    world.network.settings = NetworkSettings()
     for name in NAMES:
         world.hosts[name].sync_extra_ns = 0
         world.hosts[name].disk.cancel_end()

@@ -54,7 +54,7 @@ def test_simulated_client_records_the_requests_and_answers_of_each_job() -> None
         assert len(job.tries) == 2, "the leader's address came with the refusal"
         assert (last.node, last.answer) == (leader, job.final)
         assert begun_ns == job.begun_ns == first.sent_ns < first.answered_ns < last.sent_ns < last.answered_ns
-        assert (job.client, job.ended_ns, job.resource, job.lane) == ("alice", last.answered_ns, "ledger", "l")
+        assert (job.client, job.ended_ns) == ("alice", last.answered_ns)
 
 
 def test_client_retries_commands_but_not_proposals() -> None:
@@ -82,7 +82,6 @@ def test_resource_outage_delays_only_its_commands() -> None:
         assert not away.done
         ledger.come_up()
         world.run_until(lambda: away.done)
-        assert [what for _, what in ledger.events] == ["down", "up"]
 
 
 def test_retry_after_lost_response_is_deduplicated() -> None:

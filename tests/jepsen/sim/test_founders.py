@@ -162,7 +162,7 @@ def test_node_that_joined_admits_a_first_voter_that_starts_late():
         world.kill("n1")
         world.kill("n2")
         restart(world, "n3")
-        hello = world.node("n3").transport.hello_to("n4")
+        hello = world.node("n3").transport.identities.hello_to("n4")
         assert (hello.is_new, hello.origin) == (True, "")
         assert world.node("n4").transport.greeted(hello).node_id == "n4"
 

@@ -44,12 +44,12 @@ def test_unordered_link_reorders_messages() -> None:
     with running_world(observers=[watcher]) as world:
         leader = world.elect().name
         follower = others(world, leader)[0]
-        world.network.set(wild)
+        world.network.settings = wild
         watcher.clear()
         world.run_for(5 * SECOND)
         came = [m.sent_at for m in watcher.between(leader, follower) if isinstance(m, AppendEntries)]
         assert came != sorted(came)
-        world.network.set(wild._replace(ordered=True))
+        world.network.settings = wild._replace(ordered=True)
         world.run_for(2 * SECOND)
         # The leader may have changed.
         leader = world.elect().name
@@ -161,7 +161,7 @@ def test_loss_and_duplication_match_configured_rates() -> None:
         watcher.clear()
         world.run_for(30 * SECOND)
         assert len(watcher.delivered) / len(watcher.sent) == pytest.approx(0.8, abs=0.05)
-        world.network.set(CALM._replace(duplication=0.3))
+        world.network.settings = CALM._replace(duplication=0.3)
         world.run_for(SECOND)
         watcher.clear()
         world.run_for(30 * SECOND)
@@ -173,7 +173,7 @@ def test_stale_duplicate_reaches_restarted_node() -> None:
     stale = CALM._replace(stale=0.05, stale_min_ns=60 * SECOND, stale_max_ns=120 * SECOND)
     with running_world(observers=[watcher], network=stale) as world:
         world.run_for(10 * SECOND)
-        world.network.set(CALM)
+        world.network.settings = CALM
         for name in world.names:
             world.kill(name)
             world.start(name)
@@ -198,7 +198,7 @@ def test_corruption_breaks_connection_and_link_recovers() -> None:
         assert counts["damaged"] >= 10
         assert counts["refused"] >= counts["damaged"] // 2, "others end by pings: the stream waits for more bytes"
         assert len(watcher.unreachable) >= counts["refused"]
-        world.network.set(CALM)
+        world.network.settings = CALM
         world.run_for(5 * SECOND)
         assert all(link.up and link.stream is None for link in world.network.links.values())
 

@@ -59,11 +59,13 @@ def run(seed):
     if options.lease_reads:
         for host in world.sim.hosts.values():
             host.set_rate(random.randint(-25_000, 25_000))
-    world.sim.network.set(NETWORK._replace(ordered=False, loss=0.05, duplication=0.05, delay_spread_ns=15_000_000))
+    world.sim.network.settings = NETWORK._replace(
+        ordered=False, loss=0.05, duplication=0.05, delay_spread_ns=15_000_000
+    )
     for _ in range(150):
         act(world, random)
         world.run_for(random.randint(1, 40 * MILLISECOND))
-    world.sim.network.set(NETWORK)
+    world.sim.network.settings = NETWORK
     world.heal()
     world.sim.start_all()
     world.run_for(10 * TIMEOUT)
