@@ -4,7 +4,7 @@ Layout, big-endian: magic ``fencepst``, version u16, body length u32, body (msgp
 covers the file's kind, so that one state file cannot be mistaken for another. Each kind has its own version number.
 """
 
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from struct import Struct
 from typing import Any
@@ -78,12 +78,9 @@ def write_state(disk: Disk, path: Path, kind: str, body: dict[str, Any], version
 
 def write_new_file(disk: Disk, path: Path, content: bytes) -> None:
     """Make a file with this content and sync it. A leftover of the same name is replaced."""
-    file = create_anew(disk, path)
-    try:
+    with closing(create_anew(disk, path)) as file:
         write_fully(file, 0, [content])
         file.sync()
-    finally:
-        file.close()
 
 
 def create_anew(disk: Disk, path: Path) -> File:

@@ -15,6 +15,7 @@ Each step is durable before the next, and a rerun after a crash skips completed 
 
 import os
 from collections.abc import Callable, Mapping
+from contextlib import closing
 from pathlib import Path
 from typing import NamedTuple
 
@@ -171,7 +172,7 @@ def force_recovery(
         recovering=True,
         reserve_bytes=0,  # The node creates the reserve file at its next start.
     )
-    try:
+    with closing(directory):
         plan = preview_recovery(root, disk, incarnation=incarnation)
         underway = Recovering.read(disk, root)
         if underway is None:
@@ -184,9 +185,9 @@ def force_recovery(
         origin += f"{RECOVERY_ORIGIN}{identity.node_id}/{identity.instance_id} at index {underway.entry.index}"
         raised = identity._replace(incarnation=underway.incarnation, voters=voters, origin=origin)
         write_identity(disk, root / IDENTITY, raised._replace(excluded="", released=False))
-        _finish(disk, root)
-    finally:
-        directory.close()
+        with disk_errors("finishing", root / RECOVERING):
+            disk.unlink(root / RECOVERING)
+            disk.sync_directory(root)
     _log.info("recovery_forced", path=os.fspath(root), node=identity.node_id, incarnation=underway.incarnation)
     return plan
 
@@ -219,9 +220,3 @@ def _append(directory: DataDirectory, entry: Entry) -> None:
         store.close()
         if failures:
             raise failures[0]
-
-
-def _finish(disk: Disk, root: Path) -> None:
-    with disk_errors("finishing", root / RECOVERING):
-        disk.unlink(root / RECOVERING)
-        disk.sync_directory(root)

@@ -13,7 +13,7 @@ from pathlib import Path
 from ...base.errors import StorageFull
 from ...base.logs import get_logger
 from ..disk import Disk, write_fully
-from ..failures import disk_failure, is_full
+from ..failures import disk_errors, disk_failure, is_full
 from ..log.segments import zeros_ahead
 from ..snapshots.files import parse_snapshot_name
 from ..statefiles import create_anew
@@ -36,16 +36,9 @@ class Reserve:
         self._size = size
         self._snapshots = snapshots
         self._lock = threading.Lock()
-        try:
-            self._held = size > 0 and disk.size(self._path) >= size
-        except FileNotFoundError:
-            self._held = False
-        except OSError as error:
-            raise disk_failure(error, "looking at", self._path) from error
-
-    @property
-    def held(self) -> bool:
-        return self._held
+        self.held = False
+        with disk_errors("looking at", self._path), contextlib.suppress(FileNotFoundError):
+            self.held = size > 0 and disk.size(self._path) >= size
 
     def make(self, free_bytes: int) -> bool:
         """Create the file if it is missing and there is space. Returns whether it was created.
@@ -53,7 +46,7 @@ class Reserve:
         Raises StorageError, but not StorageFull.
         """
         with self._lock:
-            if self._held or not self._size or free_bytes < FREE_SPACE_FACTOR * self._size:
+            if self.held or not self._size or free_bytes < FREE_SPACE_FACTOR * self._size:
                 return False
             try:
                 self._write()
@@ -63,18 +56,15 @@ class Reserve:
                         self._disk.unlink(self._path)
                     return False
                 raise disk_failure(error, "reserving", self._path) from error
-            self._held = True
+            self.held = True
             return True
 
     def _write(self) -> None:
-        file = create_anew(self._disk, self._path)
-        try:
+        with contextlib.closing(create_anew(self._disk, self._path)) as file:
             written = 0
             while written < self._size:
                 written += write_fully(file, written, [zeros_ahead(self._size - written)])
             file.sync()
-        finally:
-            file.close()
         self._disk.sync_directory(self._path.parent)
 
     def give_up(self) -> bool:
@@ -82,9 +72,9 @@ class Reserve:
         if self._size and delete_superseded(self._disk, self._snapshots):
             return True
         with self._lock:
-            if not self._held:
+            if not self.held:
                 return False
-            self._held = False
+            self.held = False
             try:
                 self._disk.unlink(self._path)
                 self._disk.sync_directory(self._path.parent)

@@ -29,7 +29,7 @@ import google_crc32c
 
 from ...raft.core.entry import HardState
 from ..disk import Disk, File, write_fully
-from ..failures import corrupt, disk_failure, format_unknown, is_full
+from ..failures import corrupt, disk_errors, disk_failure, format_unknown, is_full
 from ..statefiles import TEMPORARY, write_new_file
 from .records import SECTOR_BYTES, encode_record, salt_seed
 from .state import LogState
@@ -133,12 +133,10 @@ def create_segment(disk: Disk, directory: Path, header: SegmentHeader) -> Path:
     """Durably create an empty segment, and return its path."""
     path = directory / segment_name(header.number)
     temporary = path.with_name(path.name + TEMPORARY)
-    try:
+    with disk_errors("creating", path):
         write_new_file(disk, temporary, encode_segment_header(header))
         disk.rename(temporary, path)
         disk.sync_directory(directory)
-    except OSError as error:
-        raise disk_failure(error, "creating", path) from error
     return path
 
 
@@ -218,11 +216,9 @@ class ActiveSegment:
 
     def finish(self) -> None:
         """Truncate the preallocated space. Every segment but the last must end with its last record."""
-        try:
+        with disk_errors("finishing", self.path):
             self._file.truncate(self.end)
             self._file.sync()
-        except OSError as error:
-            raise disk_failure(error, "finishing", self.path) from error
 
     def erase_old_records(self) -> None:
         """Truncate the old records that remain in a recycled file."""
@@ -246,17 +242,13 @@ class ActiveSegment:
 
 
 def open_segment(disk: Disk, path: Path, header: SegmentHeader, end: int) -> ActiveSegment:
-    try:
+    with disk_errors("opening", path):
         return ActiveSegment(disk.open(path, create=False), path, header, end)
-    except OSError as error:
-        raise disk_failure(error, "opening", path) from error
 
 
 def clear_temporaries(disk: Disk, directory: Path) -> None:
     """Delete temporary files left by a crash. They never hold data that is in use."""
-    try:
+    with disk_errors("tidying", directory):
         leftovers = [name for name in disk.list_directory(directory) if name.endswith(TEMPORARY)]
         for name in leftovers:
             disk.unlink(directory / name)
-    except OSError as error:
-        raise disk_failure(error, "tidying", directory) from error

@@ -17,7 +17,7 @@ from pathlib import Path
 
 from ...base.errors import StorageError
 from ..disk import Disk, File, write_fully
-from ..failures import disk_failure, is_full
+from ..failures import disk_errors, disk_failure, is_full
 from ..statefiles import TEMPORARY, create_anew
 from .records import salt_seed
 from .segments import (
@@ -47,13 +47,9 @@ class Spare:
         self._path = directory / SPARE
         self._segment_bytes = segment_bytes
         self._file: File | None = None
-        self._size = 0
-        self._old_seed: int | None = None
-
-    @property
-    def size(self) -> int:
+        self.size = 0
         """The spare's current size in bytes; 0 if there is none."""
-        return self._size
+        self._old_seed: int | None = None
 
     def prepare(self, end: int) -> None:
         """Extend the spare with zeros, keeping pace with the active segment, which is filled up to ``end``.
@@ -61,17 +57,17 @@ class Spare:
         This is only an optimization, so on a full disk the spare is deleted. Other failures raise StorageError.
         """
         limit = self._segment_bytes
-        if not self.allowed or self._old_seed is not None or self._size >= limit:
+        if not self.allowed or self._old_seed is not None or self.size >= limit:
             return
-        piece = zeros_ahead(limit - self._size)
+        piece = zeros_ahead(limit - self.size)
         # Once the active segment is half full, grow the spare twice as fast as the segment, so that the spare is ready
         # when the segment is full.
-        if self._size + len(piece) > 2 * end - limit + len(piece):
+        if self.size + len(piece) > 2 * end - limit + len(piece):
             return
         try:
             if self._file is None:
                 self._file = create_anew(self._disk, self._path)
-            write_fully(self._file, self._size, [piece])
+            write_fully(self._file, self.size, [piece])
             self._file.sync_data()
         except OSError as error:
             if not is_full(error):
@@ -79,7 +75,7 @@ class Spare:
             self.allowed = False
             self.give_up()
         else:
-            self._size += len(piece)
+            self.size += len(piece)
 
     def recycle(self, path: Path) -> bool:
         """Try to keep a trimmed segment as the spare. If this returns False, the caller must delete the segment."""
@@ -88,7 +84,7 @@ class Spare:
             return False
         try:
             size = disk.size(path)
-            if size <= self._size or not limit // SHORTEST <= size <= 2 * limit:
+            if size <= self.size or not limit // SHORTEST <= size <= 2 * limit:
                 return False
             seed = decode_segment_header(path, disk.read_at(path, 0, HEADER_BYTES), 0).seed
             self.close()
@@ -99,7 +95,7 @@ class Spare:
             return False
         except OSError as error:
             raise disk_failure(error, "recycling", path) from error
-        self._size, self._old_seed = size, seed
+        self.size, self._old_seed = size, seed
         return True
 
     def draw_salt(self, entropy: Callable[[int], bytes]) -> bytes:
@@ -114,15 +110,13 @@ class Spare:
         path = self._path.with_name(segment_name(header.number))
         file = self._file
         assert file is not None
-        recycled = self._old_seed is not None
-        try:
-            write_fully(file, 0, [encode_segment_header(header), end_mark(HEADER_BYTES, self._size if recycled else 0)])
+        recycled = self.recycled
+        with disk_errors("creating", path):
+            write_fully(file, 0, [encode_segment_header(header), end_mark(HEADER_BYTES, self.size if recycled else 0)])
             file.sync_data()
             self._disk.rename(self._path, path)
             self._disk.sync_directory(path.parent)
-        except OSError as error:
-            raise disk_failure(error, "creating", path) from error
-        segment = ActiveSegment(file, path, header, HEADER_BYTES, allocated=self._size, recycled=recycled)
+        segment = ActiveSegment(file, path, header, HEADER_BYTES, allocated=self.size, recycled=recycled)
         self._forget()
         return segment
 
@@ -148,4 +142,4 @@ class Spare:
         self._forget()
 
     def _forget(self) -> None:
-        self._file, self._size, self._old_seed = None, 0, None
+        self._file, self.size, self._old_seed = None, 0, None

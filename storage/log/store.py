@@ -10,6 +10,7 @@ import queue
 import threading
 import time
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 from typing import NamedTuple
 
@@ -24,7 +25,7 @@ from ...raft.ports import Erasure
 from ..directory.disk_space import DEFAULT_LOW_BYTES, DiskSpace, MeasureState
 from ..directory.identity import DataDirectory
 from ..disk import Disk
-from ..failures import disk_failure
+from ..failures import disk_errors
 from .chain import Manifest, last_segment, remove_before, write_manifest
 from .entry_reader import EntryIndex, EntryReader
 from .records import RecordType
@@ -426,14 +427,9 @@ def _sync_before_recovery(disk: Disk, log_path: Path) -> None:
     number = last_segment(disk, log_path)
     clear_temporaries(disk, log_path)
     path = log_path / segment_name(number)
-    try:
+    with disk_errors("syncing", path):
         disk.sync_directory(log_path)
         if number:
-            file = disk.open(path, create=False)
-            try:
+            with closing(disk.open(path, create=False)) as file:
                 file.sync()
                 file.drop_cache()
-            finally:
-                file.close()
-    except OSError as error:
-        raise disk_failure(error, "syncing", path) from error

@@ -21,7 +21,7 @@ from ..directory.formatting import is_directory, names_in
 from ..directory.identity import DataDirectory
 from ..directory.reserve import delete_superseded
 from ..disk import Disk
-from ..failures import corrupt_file, disk_failure
+from ..failures import corrupt_file, disk_errors
 from ..log.recovery import Recovered
 from ..log.segments import clear_temporaries
 from ..statefiles import TEMPORARY
@@ -87,14 +87,15 @@ class FileSnapshotStore:
         StorageFormatUnknown if a newer version wrote it, StorageFull or StorageError.
         """
         disk, folder = directory.disk, directory.snapshots_path
-        _make_folder(disk, folder)
+        if not is_directory(disk, folder):  # Data directories of early versions lack it.
+            with disk_errors("making", folder):
+                disk.make_directory(folder)
+                disk.sync_directory(folder.parent)
         clear_temporaries(disk, folder)
-        try:
+        with disk_errors("syncing", folder):
             # Make the file names durable first. Otherwise the log could be trimmed for a snapshot that a power loss
             # then removes.
             disk.sync_directory(folder)
-        except OSError as error:
-            raise disk_failure(error, "syncing", folder) from error
         owner = Owner(bytes.fromhex(directory.instance_id), directory.incarnation)
         newest = find_newest(disk, folder, owner)
         if newest is not None:
@@ -127,7 +128,7 @@ class FileSnapshotStore:
             self._forget_receiving()
         newest = self._newest
         with self._latching_failures():
-            kept = {name for place, name in self._names() if place[0] >= index}
+            kept = {name for place, name in snapshots_in(self._disk, self._folder) if place[0] >= index}
             return self._keep_only(kept if newest is None else kept | {newest.path.name})
 
     def read(self, snapshot: Snapshot, offset: int, length: int) -> bytes:
@@ -250,24 +251,17 @@ class FileSnapshotStore:
 
     def _prune(self, published: SnapshotFile, newest: SnapshotFile) -> None:
         """Delete older snapshots. This is safe only after the new one is durable."""
-        self._keep_only({name for _, name in self._names()[-self._kept :]} | {published.path.name, newest.path.name})
-
-    def _names(self) -> list[tuple[tuple[int, int], str]]:
-        """The index and term, and the name, of each snapshot file, oldest first."""
-        return sorted(
-            (place, name) for name in names_in(self._disk, self._folder) if (place := parse_snapshot_name(name))
-        )
+        latest = {name for _, name in snapshots_in(self._disk, self._folder)[-self._kept :]}
+        self._keep_only(latest | {published.path.name, newest.path.name})
 
     def _keep_only(self, kept: set[str]) -> bool:
-        gone = [name for _, name in self._names() if name not in kept]
-        try:
+        gone = [name for _, name in snapshots_in(self._disk, self._folder) if name not in kept]
+        with disk_errors("tidying", self._folder):
             for name in gone:
                 with suppress(FileNotFoundError):  # The log's thread deletes older snapshots on a full disk.
                     self._disk.unlink(self._folder / name)
             if gone:
                 self._disk.sync_directory(self._folder)
-        except OSError as error:
-            raise disk_failure(error, "tidying", self._folder) from error
         self._files = {label: file for label, file in self._files.items() if file.path.name in kept}
         return self._prune_volumes()
 
@@ -291,12 +285,17 @@ class FileSnapshotStore:
 # -- reading, for the store and for others ------------------------------------------------------------
 
 
+def snapshots_in(disk: Disk, folder: Path) -> list[tuple[tuple[int, int], str]]:
+    """The index and term, and the name, of each snapshot file, oldest first."""
+    return sorted((place, name) for name in names_in(disk, folder) if (place := parse_snapshot_name(name)))
+
+
 def find_newest(disk: Disk, folder: Path, owner: Owner) -> SnapshotFile | None:
     """The newest snapshot in a folder, by its name; its header is verified, its contents are not."""
-    names = [(place, name) for name in names_in(disk, folder) if (place := parse_snapshot_name(name))]
+    names = snapshots_in(disk, folder)
     if not names:
         return None
-    _, name = max(names)
+    _, name = names[-1]
     path = folder / name
     try:
         return read_header(disk, path, owner)
@@ -373,14 +372,3 @@ def _not_kept(snapshot: Snapshot) -> NotFound:
         f"the snapshot of index {snapshot.last_index}, term {snapshot.last_term} has been deleted",
         next_step="start over with the newest one",
     )
-
-
-def _make_folder(disk: Disk, folder: Path) -> None:
-    """Create the snapshot directory, which data directories of early versions lack."""
-    if is_directory(disk, folder):
-        return
-    try:
-        disk.make_directory(folder)
-        disk.sync_directory(folder.parent)
-    except OSError as error:
-        raise disk_failure(error, "making", folder) from error

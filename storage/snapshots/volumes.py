@@ -16,7 +16,7 @@ from ...base.logs import get_logger
 from ...raft.core.contents import REPAIR_VOLUME, Volume, VolumeName
 from ..directory.formatting import names_in
 from ..disk import Disk, write_fully
-from ..failures import disk_failure
+from ..failures import disk_errors, disk_failure
 from ..statefiles import TEMPORARY, create_anew
 
 _log = get_logger("fencepost.storage")
@@ -108,12 +108,10 @@ class VolumeFiles:
         # copies may be gone too.
         if missing := sorted(set(map(_file_name, self._verified)) - present):
             _log.error("volumes_missing", count=len(missing), first=missing[0], next_step=REPAIR_VOLUME)
-        try:
+        with disk_errors("tidying", self._folder):
             for name in sorted(present - set(map(_file_name, needed))):
                 if name.endswith(SUFFIX):
                     self._disk.unlink(self._folder / name)
-        except OSError as error:
-            raise disk_failure(error, "tidying", self._folder) from error
         return needed == referenced
 
 
