@@ -5,25 +5,22 @@ All nodes must share the folder on a POSIX-compliant file system, which excludes
 
 import os
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from functools import partial
 from typing import ClassVar
 
 from ...base.errors import Outcome
-from ...base.field_kinds import FieldKinds, kinds_of
 from ...base.token import FencingToken
 from ...base.values import encode
-from ...outbox.capabilities import Binding
 from ...outbox.first_use import FirstUse
 from ...outbox.resource import Attempt, AttemptOutcome, Guarantee, QueryResult
 from ..common.adapter import ResourceThread
-from ..common.binding import try_each
 from ..common.errors import unavailable
 from ..common.ledger.bounded_adapter import BoundedAdapter, Change
 from ..common.ledger.query import UNKNOWN
 from ..common.ledger.records import StoredFence, check_release
 from ..common.outcomes import failed, succeeded, unknown_effect, waits
-from ..common.templates.template import NotBindable, Values
+from ..common.templates.template import NotBindable
 from .calls import Calls
 from .effect import STATE_FOLDER, Deferred, Plan
 from .state import State
@@ -41,26 +38,13 @@ class FileResource(BoundedAdapter):
     kind: ClassVar[str] = "file"
     no_modes = ("a file system does not report who writes", "let only the nodes' user write to the folder")
 
-    def __init__(
-        self,
-        settings: Settings,
-        cluster_id: str,
-        *,
-        time_ns: Callable[[], int] = time.time_ns,
-        calls: Calls | None = None,
-    ) -> None:
-        super().__init__(settings.name, settings.effects, cluster_id, settings.batch_limit, time_ns)
+    def __init__(self, settings: Settings, cluster_id: str, *, calls: Calls | None = None) -> None:
+        super().__init__(settings.name, settings.effects, cluster_id, settings.batch_limit, time.time_ns)
         self._path = self._address = os.path.abspath(settings.path)
         self._steps = {name: settings.compile(name, effect) for name, effect in settings.effects.items()}
         self._store = FileStore(self.name, self._path, cluster_id, settings.kept, calls or Calls())
         self._first_use = FirstUse(self.name, Guarantee.FENCED)
         self._thread = ResourceThread(self.name)
-
-    def _field_kinds(self, effect: str) -> FieldKinds:
-        return kinds_of(use for step in self._steps[effect] for use in step.field_kinds().items())
-
-    async def _try_binding(self, effect: str, attempts: Sequence[Attempt]) -> Binding:
-        return await try_each(lambda each: [step.bind(Values(each)) for step in self._steps[effect]], attempts)
 
     async def open(self) -> None:
         """Create missing folders and check that the state file is readable."""

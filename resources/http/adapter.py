@@ -6,7 +6,7 @@ may have been applied is resent after the horizon. A ``naked`` resource sends no
 
 import contextlib
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import ClassVar
 from urllib.parse import urljoin
 
@@ -65,14 +65,7 @@ class HttpResource(LocalFenceAdapter):
         "put `fencepost proxy` in front of it and set proxied = true",
     )
 
-    def __init__(
-        self,
-        settings: Settings,
-        cluster_id: str,
-        environment: Mapping[str, str],
-        *,
-        time_ns: Callable[[], int] = time.time_ns,
-    ) -> None:
+    def __init__(self, settings: Settings, cluster_id: str, environment: Mapping[str, str]) -> None:
         super().__init__(settings.name, settings.effects, cluster_id, settings.concurrency)
         self._settings = settings
         name, effects = self.name, settings.effects
@@ -105,7 +98,6 @@ class HttpResource(LocalFenceAdapter):
             forward_proxy=forward_proxy,
         )
         self._proxy = ProxyLink(name, url, self._client) if settings.proxied else None
-        self._time_ns = time_ns
 
     @property
     def guarantee(self) -> Guarantee:
@@ -166,7 +158,7 @@ class HttpResource(LocalFenceAdapter):
         """Refuse any change of the fence mode with :class:`ModeRefused`. A proxy's mode is set in the proxy's file."""
         self._pass_fence(token, holder)
         report = await self.mode()
-        if check_step(self.name, report, mode, quiet_ns, self._time_ns()):
+        if check_step(self.name, report, mode, quiet_ns, time.time_ns()):
             raise ModeRefused(
                 f"resource {self.name!r}: the change is safe, but a proxy takes its mode from its own file",
                 next_step=f'set mode = "{mode}" under [proxy] in that file, and restart the proxy',
@@ -242,7 +234,7 @@ class HttpResource(LocalFenceAdapter):
             # If the proxy reports the request as in doubt, it will never resend it. Ask the API whether it was applied.
             lookup = await self._ask(attempt) if outcome.status is AttemptStatus.DOUBT else Lookup()
             return replayed(lookup.result) if lookup.found is QueryStatus.APPLIED else outcome
-        outcome = outcome_of(reply, self._settings.answer_bytes_max, self._time_ns(), self._secrets, self._conflict)
+        outcome = outcome_of(reply, self._settings.answer_bytes_max, time.time_ns(), self._secrets, self._conflict)
         stored = not self._naked and self._stored.is_stored(attempt.operation_id, reply)
         if not stored or outcome.status is not AttemptStatus.UNKNOWN:
             return outcome
@@ -273,7 +265,7 @@ class HttpResource(LocalFenceAdapter):
             return Lookup(error=self._secrets.hide(str(error)), transient=True)
         if reply.status in (404, 410):
             return Lookup(QueryStatus.NOT_APPLIED)
-        outcome = outcome_of(reply, self._settings.answer_bytes_max, self._time_ns(), self._secrets)
+        outcome = outcome_of(reply, self._settings.answer_bytes_max, time.time_ns(), self._secrets)
         if outcome.status is not AttemptStatus.SUCCEEDED:
             transient = reply.status >= 500 or reply.status in (401, 407) or is_busy(reply)
             return Lookup(error=outcome.error, transient=transient)

@@ -6,20 +6,17 @@ With several objects, a deposed leader would be stopped only at those that its s
 import asyncio
 import secrets
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, ClassVar
 
 import msgspec
 
 from ...base.errors import ConfigurationError, ResourceUnavailable
-from ...base.field_kinds import FieldKinds, kinds_of
 from ...base.logs import get_logger
 from ...base.token import FencingToken
 from ...base.values import InvalidValue
-from ...outbox.capabilities import Binding
 from ...outbox.first_use import FirstUse
 from ...outbox.resource import Attempt, AttemptOutcome, Guarantee, QueryResult
-from ..common.binding import try_each
 from ..common.errors import unsafe_target
 from ..common.ledger.bounded_adapter import BoundedAdapter, Change
 from ..common.ledger.bounded_ledger import BoundedLedger
@@ -27,7 +24,7 @@ from ..common.ledger.compare_and_set import CompareAndSet
 from ..common.ledger.query import UNKNOWN
 from ..common.ledger.records import StoredFence
 from ..common.outcomes import failed, succeeded, unknown_effect, waits
-from ..common.templates.template import NotBindable, Values
+from ..common.templates.template import NotBindable
 from .effect import Step, run_all
 from .object import S3Object
 lazy from .settings import Settings
@@ -58,22 +55,13 @@ class S3Resource(BoundedAdapter):
         "in the bucket policy, grant s3:PutObject and s3:DeleteObject on the object only to the nodes' role",
     )
 
-    def __init__(
-        self,
-        settings: Settings,
-        cluster_id: str,
-        environment: Mapping[str, str],
-        *,
-        time_ns: Callable[[], int] = time.time_ns,
-    ) -> None:
-        super().__init__(settings.name, settings.effects, cluster_id, settings.batch_limit, time_ns)
+    def __init__(self, settings: Settings, cluster_id: str, environment: Mapping[str, str]) -> None:
+        super().__init__(settings.name, settings.effects, cluster_id, settings.batch_limit, time.time_ns)
         self._settings = settings
         place, credentials = settings.access(environment)
         self._address = f"{place.endpoint} {place.region} {place.bucket} {place.key}"
         self._steps = {name: settings.compile(name, effect) for name, effect in settings.effects.items()}
-        self._object = S3Object(
-            self.name, place, credentials, settings.connect_timeout_ns, settings.answer_timeout_ns, time_ns
-        )
+        self._object = S3Object(self.name, place, credentials, settings.connect_timeout_ns, settings.answer_timeout_ns)
         self._document = CompareAndSet(self._object)
         self._first_use = FirstUse(self.name, Guarantee.FENCED, Guarantee.KEYED)
         self._writer = secrets.token_hex(8)
@@ -82,12 +70,6 @@ class S3Resource(BoundedAdapter):
     @property
     def guarantee_reason(self) -> str:
         return self._object.shortfall
-
-    def _field_kinds(self, effect: str) -> FieldKinds:
-        return kinds_of(use for step in self._steps[effect] for use in step.field_kinds().items())
-
-    async def _try_binding(self, effect: str, attempts: Sequence[Attempt]) -> Binding:
-        return await try_each(lambda each: [step.bind(Values(each)) for step in self._steps[effect]], attempts)
 
     async def open(self) -> None:
         """Connect and test the store. Raises :class:`ConfigurationError` if it ignores the conditions of writes."""

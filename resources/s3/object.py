@@ -4,7 +4,6 @@ import asyncio
 import re
 import secrets
 import time
-from collections.abc import Callable
 from dataclasses import dataclass
 from urllib.parse import quote, urlsplit
 
@@ -53,15 +52,7 @@ class S3Place:
 class S3Object:
     """An S3 object as a :class:`.compare_and_set.Document`. The object's ETag serves as the version."""
 
-    def __init__(
-        self,
-        name: str,
-        place: S3Place,
-        credentials: Credentials,
-        connect_ns: int,
-        answer_ns: int,
-        time_ns: Callable[[], int] = time.time_ns,
-    ) -> None:
+    def __init__(self, name: str, place: S3Place, credentials: Credentials, connect_ns: int, answer_ns: int) -> None:
         self._name = name
         self._url = place.url
         self._region = place.region
@@ -77,7 +68,6 @@ class S3Object:
             body_bytes_max=64 << 20,
             tls=place.tls,
         )
-        self._time_ns = time_ns
         self.tested = False
         self.shortfall = ""
         """Why the store may accept a write whose condition fails; empty if no reason is known."""
@@ -195,7 +185,7 @@ class S3Object:
             reply = await self._send_once(method, data, headers, suffix)
             if reply.status != 429:
                 return reply
-            pause_s = retry_after_ns(reply.headers, self._time_ns()) / 1e9 if "Retry-After" in reply.headers else 1.0
+            pause_s = retry_after_ns(reply.headers, time.time_ns()) / 1e9 if "Retry-After" in reply.headers else 1.0
             await asyncio.sleep(min(pause_s, THROTTLED_PAUSE_S_MAX))
         return await self._send_once(method, data, headers, suffix)
 
@@ -209,7 +199,7 @@ class S3Object:
             data,
             region=self._region,
             credentials=self._credentials,
-            now_ns=self._time_ns(),
+            now_ns=time.time_ns(),
         )
         try:
             return await self.client.request(method, self._url + suffix, headers=all_headers, content=data or None)

@@ -1,12 +1,17 @@
 """The adapter for targets that replace a whole :class:`BoundedLedger` with each batch."""
 
 from abc import abstractmethod
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any
 
 from ....base.errors import FenceError, WrongCluster
+from ....base.field_kinds import FieldKinds, kinds_of
 from ....base.token import FencingToken
+from ....outbox.capabilities import Binding
 from ....outbox.resource import Attempt, AttemptOutcome, Fence
 from ..adapter import LedgerAdapter, fence_of
+from ..binding import try_each
+from ..templates.template import Values
 from .bounded_ledger import Apply, BoundedLedger
 from .records import check_kept, log_refusal
 
@@ -15,6 +20,8 @@ type Change[T] = Callable[[BoundedLedger, Apply], T]
 
 class BoundedAdapter(LedgerAdapter):
     dedupes_by_position = True
+    _steps: Mapping[str, Sequence[Any]]
+    """The steps of each effect, as the settings have compiled them."""
 
     @abstractmethod
     async def _change[T](self, token: FencingToken, holder: str, change: Change[T]) -> T:
@@ -22,6 +29,12 @@ class BoundedAdapter(LedgerAdapter):
 
     @abstractmethod
     async def _record_refusal(self, token: FencingToken, holder: str, operations: list[str], code: str) -> None: ...
+
+    def _field_kinds(self, effect: str) -> FieldKinds:
+        return kinds_of(use for step in self._steps[effect] for use in step.field_kinds().items())
+
+    async def _try_binding(self, effect: str, attempts: Sequence[Attempt]) -> Binding:
+        return await try_each(lambda each: [step.bind(Values(each)) for step in self._steps[effect]], attempts)
 
     async def claim(self, token: FencingToken, holder: str) -> Fence | None:
         def change(ledger: BoundedLedger, _: Apply) -> Fence | None:
