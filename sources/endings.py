@@ -8,8 +8,8 @@ what has changed since the stored stamp.
 """
 
 import asyncio
-from collections.abc import Callable, Iterator
-from itertools import chain, pairwise
+from collections.abc import Callable, Iterator, Sequence
+from itertools import batched, chain, pairwise
 from typing import Any
 
 from msgspec.structs import replace
@@ -312,7 +312,7 @@ def _has_changed(command: CommandRecord, since_ns: int) -> bool:
     return command.index < command.lane_position <= rows[1].index
 
 
-def _candidates(machine: OutboxMachine, since_ns: int) -> Iterator[list[CommandRecord]]:
+def _candidates(machine: OutboxMachine, since_ns: int) -> Iterator[Sequence[CommandRecord]]:
     """Yield in parts the commands in memory, and the commands that were archived since this time.
 
     A success comes after whatever ended before it, so an interrupted write leaves no hole in a lane.
@@ -320,7 +320,7 @@ def _candidates(machine: OutboxMachine, since_ns: int) -> Iterator[list[CommandR
     archive, ended = machine.archive, list(machine.ended)
     first = end = archive.next_number
     tables = *machine.pending.values(), *machine.dead.values(), *machine.failed_follow_ups.values()
-    yield from _in_parts(list(chain(*map(dict.values, tables))))
+    yield from batched(list(chain(*map(dict.values, tables))), VISITED_AT_ONCE, strict=False)
     while first > archive.first:
         first -= 1
         if any(run.finished_ns < since_ns for *_, run, _ in archive.members(first)):
@@ -329,8 +329,4 @@ def _candidates(machine: OutboxMachine, since_ns: int) -> Iterator[list[CommandR
     for number in range(first, end):
         members = list(archive.members(number)) if number >= archive.first else []
         yield [archive.record(number, at) for *_, run, at in members if run.finished_ns >= since_ns]
-    yield from _in_parts(ended)
-
-
-def _in_parts(commands: list[CommandRecord]) -> Iterator[list[CommandRecord]]:
-    return (commands[first : first + VISITED_AT_ONCE] for first in range(0, len(commands), VISITED_AT_ONCE))
+    yield from batched(ended, VISITED_AT_ONCE, strict=False)

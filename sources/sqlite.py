@@ -12,6 +12,7 @@ from collections.abc import Callable, Collection, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from functools import partial
+from itertools import starmap
 from pathlib import Path
 from typing import Any
 
@@ -221,6 +222,9 @@ class SqliteTable:
 
         return await asyncio.wrap_future(self._thread.submit(run))
 
+    async def _select(self, query: str, parameters: Any = ()) -> list[Any]:
+        return await self._transact(lambda database: database.execute(query, parameters).fetchall(), write=False)
+
     async def create(self, schema: str = "") -> Location:
         def work(database: sqlite3.Connection) -> bool:
             for statement in SCHEMA.split(";\n"):
@@ -249,8 +253,7 @@ class SqliteTable:
         return time.time_ns()
 
     async def owner(self) -> Owner | None:
-        found = await self._transact(lambda each: each.execute(READ_OWNER).fetchone(), write=False)
-        return Owner(*found) if found else None
+        return next(starmap(Owner, await self._select(READ_OWNER)), None)
 
     async def addressed_server(self) -> str:
         return self.server
@@ -350,12 +353,10 @@ class SqliteTable:
         return await self._transact(work, write=False)
 
     async def first_ids(self, lanes: Collection[str], besides: Collection[int]) -> dict[str, int]:
-        parameters = json.dumps(list(lanes)), json.dumps(list(besides))
-        return await self._transact(lambda each: dict(each.execute(_FIRST_IDS, parameters)), write=False)
+        return dict(await self._select(_FIRST_IDS, (json.dumps(list(lanes)), json.dumps(list(besides)))))
 
     async def created(self, row_ids: Collection[int]) -> dict[tuple[int, str], float]:
-        ids = json.dumps(list(row_ids))
-        found = await self._transact(lambda each: each.execute(_CREATED_BY_ID, (ids,)).fetchall(), write=False)
+        found = await self._select(_CREATED_BY_ID, (json.dumps(list(row_ids)),))
         return {(row_id, name): created_s for row_id, name, created_s in found}
 
     def rewind(self) -> None:
@@ -430,16 +431,13 @@ class SqliteTable:
         return bool(await self._unless_busy(work))
 
     async def endings(self, after: int) -> Sequence[Sequence[Any]]:
-        if not self._has_endings:
-            return []
-        return await self._transact(lambda each: each.execute(ENDINGS, {"1": after}).fetchall(), write=False)
+        return await self._select(ENDINGS, {"1": after}) if self._has_endings else []
 
     async def count_kept(self, since: int) -> int:
         return await self._transact(lambda each: int(each.execute(COUNT_KEPT, {"1": since}).fetchone()[0]), write=False)
 
     async def kept_before(self, before: int, after: tuple[int, int]) -> Sequence[Sequence[Any]]:
-        query, parameters = KEPT_BEFORE.format("operation_id"), dict(zip("123", (before, *after), strict=True))
-        return await self._transact(lambda each: each.execute(query, parameters).fetchall(), write=False)
+        return await self._select(KEPT_BEFORE.format("operation_id"), dict(zip("123", (before, *after), strict=True)))
 
     async def prune_rows(self, rows: Sequence[tuple[int, int]]) -> bool:
         def work(database: sqlite3.Connection) -> bool:
@@ -477,8 +475,7 @@ class SqliteTable:
         return ()  # A file has no roles.
 
     async def find(self, operation_id: str) -> Sequence[Sequence[Any]]:
-        query = read_by_operation_id("{}")
-        return await self._transact(lambda each: each.execute(query, {"1": operation_id}).fetchall(), write=False)
+        return await self._select(read_by_operation_id("{}"), {"1": operation_id})
 
     async def rows_of(self, owner: Owner, operation_ids: Collection[str], after: int = FIRST_ID) -> list[Row]:
         def work(database: sqlite3.Connection) -> list[Row]:

@@ -65,14 +65,18 @@ class LogState(Struct, frozen=True):
 # -- events ---------------------------------------------------------------------------------------
 
 
-class NodeStarts(Struct, frozen=True):
+class Event(Struct, frozen=True):
+    """What ``step`` decides about. It has one rule for each subclass."""
+
+
+class NodeStarts(Event, frozen=True):
     """A lone node is about to start. It has not applied its log, so ``LogState.now_ns`` is that of its last entry."""
 
     name: str
     source: SourceState
 
 
-class SourceRead(Struct, frozen=True):
+class SourceRead(Event, frozen=True):
     """A relay has read its source's claim and stamp, and has taken no row since."""
 
     name: str
@@ -87,7 +91,7 @@ class SourceRead(Struct, frozen=True):
     """How many rows :class:`ReadKeptRows` has brought back, or None if it has not been carried out yet."""
 
 
-class RowsChecked(Struct, frozen=True):
+class RowsChecked(Event, frozen=True):
     """One page of the result of :class:`CheckRows`. ``present`` says by command whether the table has its row."""
 
     name: str
@@ -95,7 +99,7 @@ class RowsChecked(Struct, frozen=True):
     present: Mapping[str, bool]
 
 
-class LossesReviewed(Struct, frozen=True):
+class LossesReviewed(Event, frozen=True):
     """The source has the stamp ``serial``. Each loss is paired with a serial from before the log took the lost row."""
 
     name: str
@@ -103,14 +107,14 @@ class LossesReviewed(Struct, frozen=True):
     losses: Sequence[tuple[CommandLoss, int]]
 
 
-class KnownRowRead(Struct, frozen=True):
+class KnownRowRead(Event, frozen=True):
     """A row of the source has the id of this command."""
 
     name: str
     command: CommandRecord
 
 
-class ReusedIdRead(Struct, frozen=True):
+class ReusedIdRead(Event, frozen=True):
     """A row has the id of this command, and either the command's row is lost or a redone handler has enqueued it."""
 
     command: CommandRecord
@@ -121,7 +125,7 @@ class ReusedIdRead(Struct, frozen=True):
     """Whether the source has a cancellation of that id."""
 
 
-class LedgerAnswered(Struct, frozen=True):
+class LedgerAnswered(Event, frozen=True):
     name: str
     server: str
     sources: Mapping[str, str]
@@ -130,7 +134,7 @@ class LedgerAnswered(Struct, frozen=True):
     """The sources whose addresses were checked after the ledger reached its server, and have not moved."""
 
 
-class StampWanted(Struct, frozen=True):
+class StampWanted(Event, frozen=True):
     """A relay needs a new stamp to delete ``rows`` rows, whose commands are committed. The table has ``stored``."""
 
     name: str
@@ -142,12 +146,12 @@ class StampWanted(Struct, frozen=True):
     remembers_from: int = 0
 
 
-class StampStored(Struct, frozen=True):
+class StampStored(Event, frozen=True):
     name: str
     stamp: Stamp
 
 
-class ClaimRefused(Struct, frozen=True):
+class ClaimRefused(Event, frozen=True):
     """A resource has refused this leader. ``fence`` is its token if known, and ``active`` the last one in the log."""
 
     name: str
@@ -158,12 +162,12 @@ class ClaimRefused(Struct, frozen=True):
     inherited: int
 
 
-class ClaimAccepted(Struct, frozen=True):
+class ClaimAccepted(Event, frozen=True):
     name: str
     has_ledger: bool
 
 
-class DispatchWanted(Struct, frozen=True):
+class DispatchWanted(Event, frozen=True):
     unanswered: Collection[str] = ()
     """After a start of all nodes, the sources that have neither answered nor failed."""
     unread: Collection[str] = ()
@@ -176,32 +180,15 @@ class DispatchWanted(Struct, frozen=True):
     """After a release, the sources whose waiting cancellations have not been delivered."""
 
 
-class CommandDue(Struct, frozen=True):
+class CommandDue(Event, frozen=True):
     command: CommandRecord
 
 
-class OperatorAccepts(Struct, frozen=True):
+class OperatorAccepts(Event, frozen=True):
     name: str
     """A source or a resource; empty for all."""
     takes_new_rows: bool = False
 
-
-Event = (
-    NodeStarts
-    | SourceRead
-    | RowsChecked
-    | LossesReviewed
-    | KnownRowRead
-    | ReusedIdRead
-    | LedgerAnswered
-    | StampWanted
-    | StampStored
-    | ClaimRefused
-    | ClaimAccepted
-    | DispatchWanted
-    | CommandDue
-    | OperatorAccepts
-)
 
 # -- actions, each of which begins when the one before it is durable ------------------------------
 

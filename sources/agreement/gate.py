@@ -219,22 +219,18 @@ class AgreementGate(SourceGate):
     ) -> None:
         records, tenure = self._records, self._records.effects.acting
 
-        def decide() -> None:
-            if tenure is None or tenure.authority.revoked:
-                step_down()
-            else:
-                actions = step(
-                    records.state(), self._refusal_of(name, fence if fence and fence.token >= tenure.token else None)
-                )
-                records.write(tenure, actions, lambda applied: act(actions[-1] if applied else StepDown()))
-
         def act(action: object) -> None:
             if isinstance(action, StepDown):
                 step_down()
             elif isinstance(action, Refuse):
                 wait(records.messages().refusal(action))
 
-        decide()
+        if tenure is None or tenure.authority.revoked:
+            step_down()
+            return
+        refused = self._refusal_of(name, fence if fence and fence.token >= tenure.token else None)
+        actions = step(records.state(), refused)
+        records.write(tenure, actions, lambda applied: act(actions[-1] if applied else StepDown()))
 
     def _refusal_of(self, name: str, fence: Fence | None) -> ClaimRefused:
         directory, last = self._records.directory, self._machine.tokens.get(name)

@@ -1,7 +1,6 @@
 """The write end of the log: appends records, starts new segments and trims old ones."""
 
 from collections.abc import Callable
-from pathlib import Path
 
 from ...base.errors import StorageFull
 from ...raft.ports import Erasure
@@ -54,10 +53,6 @@ class LogTail:
         """No file should hold the entries up to this index. Set by any thread."""
         self.erasure = (0, Erasure(done=True))
         """The last ``erase_through`` that the writer handled, and the result. Read by any thread."""
-
-    @property
-    def directory(self) -> Path:
-        return self.segment.path.parent
 
     def append(self, kind: RecordType, *body: bytes) -> int:
         """Write and sync one record, and return its offset. On a full disk, free some space and retry."""
@@ -128,11 +123,11 @@ class LogTail:
         first = self._tracker.first_needed()
         if first <= self.first_segment:
             return
-        header = self.segment.header
+        header, directory = self.segment.header, self.segment.path.parent
         # Update the index first, so that a concurrent reader reports a deleted or recycled segment as compacted, not
         # corrupt.
         self._index.drop_before(first)
-        trim(self._disk, self.directory, header.instance, Manifest(first, header.number), self._spare, self.space)
+        trim(self._disk, directory, header.instance, Manifest(first, header.number), self._spare, self.space)
         self.first_segment = first
 
     def close(self) -> None:

@@ -94,7 +94,7 @@ class History:
         self._admitted_origins = {origin} - {""}
         self._accepted_by = set(met)
         self._first_founder = first_founder
-        self._configuration = configuration
+        self.configuration = configuration
         self._has_log = has_log
         self.is_founding = is_founding
         """Whether this node waits for a first election. It then binds no peer to a data directory, because a founder
@@ -106,12 +106,9 @@ class History:
         self._rivals: dict[str, tuple[str, int]] = {}
         """For each node of a second cluster: the reason, and when that node last dialled this one."""
 
-    def configuration(self) -> Configuration:
-        return self._configuration()
-
     def conflicts(self) -> dict[str, str]:
         """The members whose history differs from this node's, and the rivals, each with the reason."""
-        members = self._configuration().members
+        members = self.configuration().members
         return self.rivals() | {peer: self._conflicts[peer] for peer in members if peer in self._conflicts}
 
     def rivals(self) -> dict[str, str]:
@@ -126,7 +123,7 @@ class History:
 
     def check_founder(self, hello: Hello, own_digest: str) -> None:
         """Raise :class:`ClusterExists` if a new founder of another cluster dials, and this node's cluster is older."""
-        configuration = self._configuration()
+        configuration = self.configuration()
         if not (hello.bootstrap_digest and hello.is_new and self._node_id in configuration.members):
             return
         if own_digest:
@@ -138,11 +135,11 @@ class History:
 
     @property
     def waits_to_join(self) -> bool:
-        return not self._configuration().members
+        return not self.configuration().members
 
     def answers_for(self, peer: str) -> bool:
         """Whether this node may tell a peer that it is excluded. Both must be members."""
-        members = self._configuration().members
+        members = self.configuration().members
         return peer in members and self._node_id in members and not self.is_founding()
 
     def check_included(self) -> None:
@@ -169,7 +166,7 @@ class History:
         """
         if origin and not self.origin:
             self._admitted_origins.add(origin)
-            members = self._configuration().members
+            members = self.configuration().members
             if peer in members or not (members or dialled):
                 self.take_origin(origin)
 
@@ -190,7 +187,7 @@ class History:
         if refusal is None:
             self._rivals.pop(peer, None)
         elif hello.origin and isinstance(refusal, _OTHER_CLUSTER) and not self.excluded:
-            members = self._configuration().members
+            members = self.configuration().members
             if self._node_id not in members or peer in members:
                 return
             reason = f"{peer} runs a second cluster of this id, which comes from the {hello.origin}"
@@ -201,7 +198,7 @@ class History:
 
     def note_refusal(self, peer: str, error: FencepostError) -> None:
         """Note that either end refused a handshake."""
-        if not isinstance(error, _CONFLICTS) or self.excluded or peer not in self._configuration().members:
+        if not isinstance(error, _CONFLICTS) or self.excluded or peer not in self.configuration().members:
             return
         if peer not in self._conflicts:
             _log.error("history_conflict", peer=peer, reason=error.message, code=error.code, next_step=_NEXT_STEP)
@@ -213,7 +210,7 @@ class History:
         A refusal does not name the peer's instance. If the peer has accepted this node before, it is the peer that has
         changed, and it is not believed.
         """
-        if peer not in self._accepted_by and self._configuration().is_voter(peer):
+        if peer not in self._accepted_by and self.configuration().is_voter(peer):
             if isinstance(error, InstanceChanged):
                 self.disowned_by(peer)
             elif isinstance(error, ClusterExists):
