@@ -115,8 +115,8 @@ KINDS: dict[str, tuple[str, str]] = {
         "`lines`, `submitted`, a count per outcome, `conflicts`, `resumed`, `replaced`, `failed_earlier`, "
         "`repeated`, `skipped`, `skipped_rows`, `sums` (by field: `all`, `accepted`), `formatted_numbers` and "
         "`ambiguous_dates` (the columns that are not plain), "
-        "`stopped`, `cancelled`, `withdrawn`, `interrupted`, `unread`, `problems`, `reroutes` (switches between nodes), "
-        "`longest_reroute_s`",
+        "`stopped`, `cancelled`, `withdrawn`, `interrupted`, `unread`, `problems`, "
+        "`reroutes` (switches between nodes), `longest_reroute_s`",
     ),
     "BulkCheck": (
         "`submit --bulk --dry-run`",
