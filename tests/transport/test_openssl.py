@@ -10,11 +10,9 @@ from fencepost.base.principal import parse_serial
 from fencepost.server.config.certificates import Authority
 from fencepost.server.config.cluster_files import replace_files
 from fencepost.transport.tls.contexts import Files
-from fencepost.transport.tls.key_exchange import leads_to_a_curve
 from fencepost.transport.tls.node import NodeTls, never_revoked
 
 from ..processes import run_process
-from .certificates import Pki, client_hello
 from .tls_helpers import TlsNode
 
 pytestmark = [pytest.mark.endure, pytest.mark.skipif(not shutil.which("openssl"), reason="needs openssl")]
@@ -75,11 +73,6 @@ async def test_key_exchange_accepts_elliptic_curves_but_not_finite_field_groups(
     async with TlsNode(NodeTls("n1", issue("n1", f"{P384} {NODE}"), revoked=never_revoked, min_version="1.2")) as node:
         for options, result in expected.items():
             assert result in await asyncio.to_thread(openssl, f"s_client -brief -connect {node.address} {options}")
-
-
-def test_an_incomplete_tls_client_hello_gets_the_fallback_elliptic_curve(tmp_path):
-    hello = client_hello(Pki(tmp_path).ca)
-    assert [end for end in range(len(hello) + 1) if leads_to_a_curve(hello[:end])] == [len(hello)]
 
 
 def test_an_intermediate_that_expires_first_is_warned_about(issue):

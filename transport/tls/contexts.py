@@ -33,6 +33,9 @@ _BY_ALERT = {
     "BAD_CERTIFICATE": ("is not valid yet, or not for this host", "fencepost cert show FILE; check the clocks"),
 }
 
+_GROUPS = "X25519MLKEM768:" * (ssl.OPENSSL_VERSION_INFO >= (3, 5)) + "X25519:P-256:P-384:P-521:X448"
+"""The key exchanges of a server. One in a finite field would take long enough to stall the loop."""
+
 
 class Files(NamedTuple):
     ca: Path | str
@@ -58,6 +61,7 @@ class Files(NamedTuple):
         if server:
             context.verify_mode = ssl.CERT_OPTIONAL  # A client may have a token instead.
             context.num_tickets = 0  # A resumed session would skip verification.
+            context.set_groups(_GROUPS)
         with _reading(f"the authority file {self.ca}"):
             context.load_verify_locations(self.ca)
         if self.cert:

@@ -14,7 +14,6 @@ from ...base.principal import PEER, Certificate, Principal
 from .certificate import role_uri
 from .checks import DAY_S, authorities_of, chain_warnings, expiry_warning, handshake_in_memory
 from .contexts import WRONG_HOST_CODES, Files, explain
-from .key_exchange import FALLBACK_CURVE, leads_to_a_curve
 from .layer import ClientLayer, TlsLayer
 
 RELOAD_S = 1.0
@@ -27,7 +26,6 @@ _LOG = get_logger("fencepost.transport")
 
 class _Loaded(NamedTuple):
     server: ssl.SSLContext
-    single_curve_server: ssl.SSLContext
     client: ssl.SSLContext
     host_checker: ssl.SSLContext
     """Like ``client``, but verifies the host name, as clients do."""
@@ -78,8 +76,8 @@ class NodeTls:
         """When each kind of warning was last logged."""
         self._watcher: asyncio.Task[None] | None = None
 
-    def server_context(self, hello: bytes | bytearray) -> ssl.SSLContext:
-        return self._loaded.server if leads_to_a_curve(hello) else self._loaded.single_curve_server
+    def server_context(self) -> ssl.SSLContext:
+        return self._loaded.server
 
     def layer(self, inner: asyncio.Protocol, node_id: str) -> ClientLayer:
         """A TLS layer for dialling a node. The certificate is checked against the node id, not against the address."""
@@ -127,8 +125,7 @@ class NodeTls:
     def _load(self, revoked: Revoked) -> _Loaded:
         files = self._files
         assert files.cert is not None
-        server, single_curve = (files.context(server=True, min_version=self._min_version) for _ in range(2))
-        single_curve.set_ecdh_curve(FALLBACK_CURVE)
+        server = files.context(server=True, min_version=self._min_version)
         client, host_checker = (files.context(server=False, min_version=self._min_version) for _ in range(2))
         client.check_hostname = False
         try:
@@ -136,7 +133,7 @@ class NodeTls:
         except ssl.SSLError as error:
             raise explain(error, f"the certificate {files.cert}") from error
         self._check_node(certificate, self._node_id, revoked)
-        return _Loaded(server, single_curve, client, host_checker, certificate, authorities_of(files), {})
+        return _Loaded(server, client, host_checker, certificate, authorities_of(files), {})
 
     def start(self) -> None:
         self._watcher = asyncio.create_task(self._watch(), name="fencepost-certificates")

@@ -143,8 +143,7 @@ class ServerLayer(TlsLayer):
             self.abort()
             return
         if self._ssl is None:
-            context = self._tls.server_context(self._held[:_STEP_BYTES])
-            self._ssl = context.wrap_bio(self._incoming, self._outgoing, server_side=True)
+            self._ssl = self._tls.server_context().wrap_bio(self._incoming, self._outgoing, server_side=True)
             self._tls.sessions.add(self)
         self.steps += 1
         fed = self._incoming.write(self._held if self.known else self._held[:_STEP_BYTES])
