@@ -17,7 +17,6 @@ from collections.abc import Collection, Mapping
 
 from msgspec.structs import replace
 
-from ..base.levels import FORGOTTEN_IDS_LEVEL
 from ..base.token import FIRST_INCARNATION, FencingToken
 from ..outbox.capabilities import Success, capabilities
 from ..outbox.dispatch.calls.batch import attempt_of, checked_answer, in_parts
@@ -41,15 +40,13 @@ from .ending_rows import KeptEnding, superseded_follow_up, unfinished_follow_up
 PAGE = 256
 
 
-def may_be_renamed(machine: OutboxState, level_index: int) -> bool:
+def may_be_renamed(machine: OutboxState) -> bool:
     """Whether a restore may give this log's new follow-ups other ids.
 
-    That is so for one retention period after the level was raised to 8 at ``level_index``, because a backup from before
-    then may be restored. At level 8, this waits for the end of the second round, as the first can be very short.
+    That is so for one retention period after the level was raised from below 8, because a backup from before then may
+    be restored.
     """
-    if machine.level >= FORGOTTEN_IDS_LEVEL:
-        return machine.stable_ids_ns > 0 and machine.forgotten_ids.last_ns <= machine.stable_ids_ns
-    return bool(machine.incarnations) and machine.incarnations[0][0] < level_index and machine.rounds.current < 2
+    return machine.stable_ids_ns > 0 and machine.forgotten_ids.last_ns <= machine.stable_ids_ns
 
 
 class RenamedFollowUps:

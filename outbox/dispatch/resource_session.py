@@ -101,7 +101,7 @@ class ResourceSession:
         self.last_error = self.redacted_error = ""
         """The first is for the status, and the second for logs, findings and probes."""
         self.blocked: Cause | None = None
-        """Why the resource must not be used, as when the feature level is too low. It is then not claimed."""
+        """Why the resource must not be used. It is then not claimed."""
         self._reloaded = False
         """The session was created by a reload, and has neither become active nor failed yet."""
         self._backlog_watch = BacklogWatch(name, context.machine, managed.definition.dispatch.limits)

@@ -195,7 +195,7 @@ class AgreementGate(SourceGate):
         """
         if not self._keeping or self.unread:
             return TIME_NS_MAX
-        waits = not succeeded or may_be_renamed(self._machine, self._loop.applier.cluster.state.level_index)
+        waits = not succeeded or may_be_renamed(self._machine)
         return self._relays.unkept_from_ns(succeeded) if waits else TIME_NS_MAX
 
     def look_up_at_claim(self, resource: Resource, token: FencingToken) -> Callable[[], Awaitable[list[Outcome]]]:

@@ -19,7 +19,7 @@ from .reporting import Shop
 @pytest.fixture
 def shop(request, monkeypatch):
     """Its log stays at level 7, and its follow-ups wait as they do after a recent raise."""
-    monkeypatch.setattr(gate, "may_be_renamed", lambda machine, level_index: True)
+    monkeypatch.setattr(gate, "may_be_renamed", lambda machine: True)
     with ExitStack() as old, Shop(level=7, **getattr(request, "param", {})) as shop:
         old.enter_context(without_floor())
         shop.bring_in_floor = old.close
