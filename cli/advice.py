@@ -12,6 +12,15 @@ from ..base.settings import read_file_text
 from ..transport.address import is_machine_name
 from .app import current_session
 lazy from .commands.health.cluster_view import ClusterView
+lazy from .commands.health.leadership import (
+    Leaderless,
+    absent_voters,
+    hangs,
+    is_beyond_starting,
+    on_loopback,
+    way_to_a_majority,
+)
+lazy from .commands.health.survey import survey
 
 SURVEY_S = 1.0
 """How long a command that has found no leader may go on, to find out which voters are missing."""
@@ -27,9 +36,6 @@ def advise(error: NoEndpoint | NoLeader, endpoints: Sequence[str], folders: Iter
 
 
 def _view_for(error: NoLeader) -> ClusterView:
-    from .commands.health.leadership import Leaderless
-    from .commands.health.survey import survey
-
     if isinstance(error, Leaderless):
         return error.view
     session = current_session()
@@ -38,8 +44,6 @@ def _view_for(error: NoLeader) -> ClusterView:
 
 def way_to_a_leader(view: ClusterView, folders: Iterable[Path]) -> str:
     """Empty unless the voters that are up are known to be too few."""
-    from .commands.health.leadership import absent_voters, hangs, is_beyond_starting, on_loopback, way_to_a_majority
-
     if is_beyond_starting(view) or on_loopback(view):
         return way_to_a_majority(view)
     down = [each for each in absent_voters(view) if not hangs(view.of_member(each))]

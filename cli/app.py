@@ -1,7 +1,5 @@
 """Shared by all subcommands: global options, help with examples, exit codes, signals and the event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import importlib
@@ -18,21 +16,19 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Itera
 from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
 from functools import cache
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import Any, NoReturn
 
 import click
+lazy from click.shell_completion import CompletionItem
 
 from ..base.errors import FencepostError, NoEndpoint, NoLeader, Outcome
 from ..base.forks import handle_signal
 from ..base.settings import did_you_mean, parse_duration
 from ..client.settings import FORMATS, ClientSettings, resolve
 from .output import Renderer, ask, drop_stdout
-
-if TYPE_CHECKING:
-    from click.shell_completion import CompletionItem
-
-    from ..api.method import Request
-    from ..client.api import Client
+lazy from ..api.method import Request
+lazy from ..client.api import Client
+lazy from ..server.process.logs import configure_logging
 
 Subcommands = Mapping[str, tuple[str, str] | click.Command]
 """By name: a group, or the ``module:name`` of a subcommand in the package ``commands`` and its summary."""
@@ -93,8 +89,6 @@ class Session:
 
     def client(self, *, timeout_s: float = CLIENT_TIMEOUT_S) -> Client:
         """A client of the cluster; ``timeout_s`` is the default of ``--timeout``, in seconds."""
-        from ..client.api import Client
-
         return Client(
             self.settings.endpoints,
             cluster_id=self.settings.cluster_id,
@@ -103,8 +97,6 @@ class Session:
         )
 
     def log_to_stderr(self, level: str, *, server: bool = False) -> None:
-        from ..server.process.logs import configure_logging
-
         level = "debug" if server and self.settings.verbose else level
         configure_logging(level, colored=self.render.colored(stderr=True), server=server)
 

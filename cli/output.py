@@ -18,11 +18,12 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from itertools import repeat
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 import msgspec
 from msgspec import UNSET, Struct
+lazy from rich.console import Console
 
 from ..api.method import to_wire
 from ..base.errors import (
@@ -41,9 +42,6 @@ from ..base.errors import (
 )
 from ..base.replies import Token
 from ..base.values import UNPRINTABLE, ExactNumber, dumps, plain, printable
-
-if TYPE_CHECKING:
-    from rich.console import Console
 
 API_VERSION = "fencepost/v1"
 PARTLY_COMMITTED = "partly committed"

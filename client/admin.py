@@ -3,8 +3,6 @@
 Definitions that a submission does not need are imported on first use, which keeps short programs quick to start.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time
@@ -12,7 +10,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from datetime import datetime, timedelta
 from functools import cached_property
-from typing import IO, TYPE_CHECKING, Any, overload
+from typing import IO, Any, overload
 from uuid import UUID
 
 from ..api.commands import (
@@ -40,18 +38,17 @@ from .listing import Listing
 from .loops import Engines
 from .requests import no_endpoint
 from .search import PROBE
-
-if TYPE_CHECKING:
-    from ..api.hold import Released
-    from ..api.members import Member, Membership
-    from ..api.proposals.codec import Codec
-    from ..api.reload import Reloaded
-    from ..api.status import Status
-    from ..outbox.status import Paused
-    from .backup import Backup
-    from .log.client import LogClient
-    from .log.sending import Sender
-
+lazy from ..api.hold import RELEASE_TIMEOUT_S, ReleaseCluster, Released
+lazy from ..api.members import AddMember, ListMembers, Member, Membership, PromoteMember, RemoveMember
+lazy from ..api.proposals.codec import Codec
+lazy from ..api.records import is_stale
+lazy from ..api.reload import Reloaded, ReloadNode
+lazy from ..api.resources import PauseResource, ResumeResource
+lazy from ..api.status import GetStatus, Status
+lazy from ..outbox.status import Paused
+lazy from .backup import Backup, save_from_cluster
+lazy from .log.client import LogClient
+lazy from .log.sending import Sender
 
 _UNDER_WAY = (CommandState.COMMITTED, CommandState.DISPATCHED, CommandState.RETRY_WAIT)
 _POLL_MIN_S, _POLL_MAX_S = 0.01, 0.25
@@ -146,8 +143,6 @@ class AdminClient:
 
         Raises :class:`NoLeader` or :class:`NoEndpoint`.
         """
-        from ..api.status import GetStatus
-
         return await self.ask(GetStatus(), endpoint=endpoint, timeout_s=timeout_s)
 
     async def reload(self, endpoint: str, *, dry_run: bool = False, timeout_s: Duration | None = None) -> Reloaded:
@@ -155,8 +150,6 @@ class AdminClient:
 
         Raises :class:`ConfigurationError` if its file is invalid, which changes nothing, or :class:`NoEndpoint`.
         """
-        from ..api.reload import ReloadNode
-
         return await self.ask(ReloadNode(dry_run), endpoint=endpoint, timeout_s=timeout_s)
 
     async def pause(self, resource: str, *, note: str = "", timeout_s: Duration | None = None) -> Paused:
@@ -166,14 +159,10 @@ class AdminClient:
         running. It is safe to repeat. Raises :class:`NotFound`, :class:`NoLeader`, :class:`NoEndpoint` or
         :class:`OutcomeUnknown`.
         """
-        from ..api.resources import PauseResource
-
         return await self.ask(PauseResource(resource, note), timeout_s=timeout_s)
 
     async def resume(self, resource: str, *, note: str = "", timeout_s: Duration | None = None) -> Paused:
         """End the pause of a resource. Raises what :meth:`pause` does."""
-        from ..api.resources import ResumeResource
-
         return await self.ask(ResumeResource(resource, note), timeout_s=timeout_s)
 
     async def release_cluster(
@@ -187,16 +176,12 @@ class AdminClient:
         or if a source cannot be checked and is not in ``unchecked``. Also raises :class:`NoLeader`,
         :class:`NoEndpoint` or :class:`OutcomeUnknown`.
         """
-        from ..api.hold import RELEASE_TIMEOUT_S, ReleaseCluster
-
         names = (unchecked,) if isinstance(unchecked, str) else tuple(unchecked)
         limit_s = max(self._timeout_s, RELEASE_TIMEOUT_S) if timeout_s is None else timeout_s
         return await self.ask(ReleaseCluster(dry_run, unchecked=names), timeout_s=limit_s)
 
     async def members(self, *, timeout_s: Duration | None = None) -> list[Member]:
         """The voters and learners, as the leader sees them. Raises :class:`NoLeader` or :class:`NoEndpoint`."""
-        from ..api.members import ListMembers
-
         return (await self.ask(ListMembers(), timeout_s=timeout_s)).members
 
     async def add_member(
@@ -208,20 +193,14 @@ class AdminClient:
         Raises :class:`ChangeRefused`, :class:`NotCaughtUp` (it stays a learner), :class:`NoLeader` or
         :class:`NoEndpoint` (nothing was done), or :class:`OutcomeUnknown`.
         """
-        from ..api.members import AddMember
-
         return (await self.ask(AddMember(node, address, learner), timeout_s=timeout_s)).configuration
 
     async def promote_member(self, node: str, *, timeout_s: Duration | None = None) -> Membership:
         """Make a learner a voter once it has caught up. Returns and raises what :meth:`add_member` does."""
-        from ..api.members import PromoteMember
-
         return (await self.ask(PromoteMember(node), timeout_s=timeout_s)).configuration
 
     async def remove_member(self, node: str, *, timeout_s: Duration | None = None) -> Membership:
         """Remove a member. Its id cannot be used again. Returns and raises what :meth:`add_member` does."""
-        from ..api.members import RemoveMember
-
         return (await self.ask(RemoveMember(node), timeout_s=timeout_s)).configuration
 
     async def cancel(
@@ -295,19 +274,13 @@ class AdminClient:
 
         Reading needs the role ``read``, appending and saving cursors ``submit``, and truncating ``operate``.
         """
-        from .log.client import LogClient
-
         return LogClient(self._log_sender, record_type, codec)
 
     @cached_property
     def _log_sender(self) -> Sender:
-        from .log.sending import Sender
-
         return Sender(self._ask_of_log, self._timeout_s, unreachable_s=self._unreachable_s)
 
     async def _ask_of_log[R](self, request: Timed[R], timeout_s: float) -> R:
-        from ..api.records import is_stale
-
         try:
             return await self.ask(request, leader=not is_stale(request), timeout_s=timeout_s)
         except NoLeader:
@@ -366,8 +339,6 @@ class AdminClient:
         Raises :class:`StorageError` if it cannot be written, or with the code SNAPSHOT_EXISTS if the file exists and
         ``overwrite`` is not set; also :class:`NoLeader`, :class:`NoEndpoint` or :class:`Busy`.
         """
-        from .backup import save_from_cluster
-
         limit_s = self._limit_s(timeout_s)
         return await save_from_cluster(self._engines.current(), endpoint, path, overwrite, limit_s)
 

@@ -1,12 +1,10 @@
 """The asyncio client: finds the leader and retries under the same operation id."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable, Sequence
 from types import UnionType
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from uuid import UUID
 
 from ..base.errors import ConfigurationError, FencepostError
@@ -29,10 +27,9 @@ from .requests import closed_error
 from .reroutes import Reroutes
 from .routes import Routes
 from .search import SWEEP_S
-
-if TYPE_CHECKING:
-    from ..api.proposals.codec import Codec
-    from .holder import Campaign
+lazy from ..api.proposals.codec import Codec
+lazy from .holder import Campaign
+lazy from .lease import lease_options
 
 TTL_S = 10.0
 """The default duration of a lease."""
@@ -229,9 +226,6 @@ class Client(AdminClient):
         :class:`NoLeader` or :class:`NoEndpoint` at the timeout, and :class:`Busy` at the limit of leases or waiters.
         """
         from .channel import session_of  # Imported here, because most programs never use leases.
-        from .holder import Campaign
-        from .lease import lease_options
-
         options = lease_options(scope, ttl_s, margin_s, holder, timeout_s)
         return Campaign(
             lambda: session_of(self._engines.current(), self._clock, self._randomness), options, self._timeout_s

@@ -7,13 +7,11 @@ A client file is TOML: a ``[client]`` table, and ``[contexts.NAME]`` tables with
 ``fencepost/config.toml`` in the user's configuration folder.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ..base.errors import ConfigurationError, TlsFailed
 from ..base.settings import (
@@ -31,9 +29,7 @@ from ..base.settings import (
     settings_of,
     show,
 )
-
-if TYPE_CHECKING:
-    from ..transport.tls.credentials import Credentials
+lazy from ..transport.tls.credentials import Credentials, TokenFileUnusable
 
 DEFAULT_ENDPOINTS = ("127.0.0.1:7101", "127.0.0.1:7102", "127.0.0.1:7103")
 FORMATS = ("table", "json", "jsonl", "tsv")
@@ -81,8 +77,6 @@ class ClientSettings:
 
     def credentials(self) -> Credentials:
         """Raises :class:`TlsFailed`."""
-        from ..transport.tls.credentials import Credentials, TokenFileUnusable
-
         files = {"ca": self.ca, "cert": self.cert, "key": self.key, "token_file": self.token_file}
         try:
             return Credentials(**files, token=self.access_token, insecure=self.insecure)

@@ -1,7 +1,5 @@
 """A blocking client: the async one, on an event loop in a background thread."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import weakref
@@ -9,7 +7,7 @@ from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import AbstractContextManager
 from itertools import chain
-from typing import TYPE_CHECKING, Any, Concatenate, Self, overload
+from typing import Any, Concatenate, Self, overload
 
 from ..api.commands import CommandSummary
 from ..base.errors import FencepostError
@@ -24,10 +22,8 @@ from .listing import Listing
 from .requests import closed_error
 from .sync_bulk import submit_blocking
 from .sync_holder import SyncLeader, lead_blocking
-
-if TYPE_CHECKING:
-    from ..api.proposals.codec import Codec
-    from .log.sync import SyncLog
+lazy from ..api.proposals.codec import Codec
+lazy from .log.sync import SyncLog
 
 
 def _blocking[**P, T](
@@ -139,8 +135,6 @@ class SyncClient:
 
     def log(self, record_type: Any = bytes, *, codec: Codec[Any] | None = None) -> SyncLog[Any]:
         """As :meth:`Client.log`."""
-        from .log.sync import SyncLog
-
         return SyncLog(self._client.log(record_type, codec=codec), self._wait_for)
 
     def lead(

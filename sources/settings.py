@@ -19,6 +19,9 @@ from ..resources.common.errors import library
 from ..resources.common.shared_settings import VARIABLE, ServerSettings
 from ..resources.common.tls import TlsFiles
 from .table import Location, Table
+lazy from ..resources.postgres.settings import Settings
+lazy from .postgres import PostgresTable
+lazy from .sqlite import SqliteTable
 
 _SQLITE_URL = re.compile(r"(?:prometheus_)?(?:sqlite[+\w]*|spatialite)://(?:[\w.]*/(?P<path>[^?]*)|$|:memory:)")
 
@@ -76,8 +79,6 @@ class PostgresSource(TlsFiles, SourceSettings):
     notify: bool = setting("notify", BOOL, "have writers wake an idle relay with NOTIFY", default=True)
 
     def _server(self) -> ServerSettings:
-        from ..resources.postgres.settings import Settings
-
         return Settings(
             name=self.name, url=self.url, url_env=self.url_env, ca_file=self.ca_file, cert_file=self.cert_file
         )
@@ -86,8 +87,6 @@ class PostgresSource(TlsFiles, SourceSettings):
         return self._server().validate(table)
 
     def connector(self, environment: Mapping[str, str]) -> Callable[[], Table]:
-        from .postgres import PostgresTable
-
         with as_source(self.name):
             url = self._server().address(environment)
             library(self.name, self.kind, "asyncpg")
@@ -101,8 +100,6 @@ class SqliteSource(SourceSettings):
     path: Path = setting("path", PATH, "the database file; every node must be able to open it")
 
     def connector(self, environment: Mapping[str, str]) -> Callable[[], Table]:
-        from .sqlite import SqliteTable
-
         return partial(SqliteTable, self.name, self.path, poll_s=self.poll_ns / SECOND)
 
     def warnings(self, environment: Mapping[str, str]) -> Iterator[str]:

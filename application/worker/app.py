@@ -1,13 +1,13 @@
 """An outbox's handlers as an ASGI app, a WSGI app or a Django view."""
 
-from __future__ import annotations
-
 import contextvars
 import os
 from collections.abc import Callable, Iterable
 from http import HTTPStatus
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
+
+lazy from starlette.types import ASGIApp, Receive, Scope, Send
 
 from ...base.errors import ConfigurationError
 from ...base.forks import PerProcess
@@ -18,9 +18,6 @@ from ...server.process.accepted_secrets import MAKE_A_SECRET, AcceptedSecrets
 from ...transport.http.messages import HttpAnswer
 from ..outbox import Outbox
 from .calls import REFUSAL, CallHandler
-
-if TYPE_CHECKING:
-    from starlette.types import ASGIApp, Receive, Scope, Send
 
 VARIABLE = "FENCEPOST_WORKER_SECRET"
 FILE_VARIABLE = "FENCEPOST_WORKER_SECRET_FILE"

@@ -5,8 +5,6 @@ connection tells it so. Before it stops, the server therefore takes every connec
 and asks the callers to close them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import select
 import socket
@@ -16,17 +14,15 @@ import time
 from array import array
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import uvicorn
 from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol
+lazy from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from ...resources.common.http.pool import IDLE_S
 from ...transport.door import Door
 from .calls import REFUSAL
-
-if TYPE_CHECKING:
-    from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 KEEP_ALIVE_S = 620
 """The idle timeout is longer than that of common load balancers, so that the balancer closes a connection first."""

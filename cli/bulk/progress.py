@@ -2,14 +2,12 @@
 
 import asyncio
 from contextlib import AbstractAsyncContextManager, nullcontext
-from typing import TYPE_CHECKING
+
+lazy from rich.console import Console
 
 from ..app import in_background
 from ..output import Renderer
 from .summary import Fate, Summary
-
-if TYPE_CHECKING:
-    from rich.console import Console
 
 _REFRESH_S = 0.1
 LINE_EVERY_S = 2.0

@@ -6,7 +6,7 @@ import click
 
 from ...base.errors import FencepostError
 from ..app import session_of
-lazy from ...api.status import Status
+lazy from ...api.status import GetStatus, Status
 
 TIMEOUT_S = 1.0
 
@@ -15,8 +15,6 @@ Completer = Callable[[click.Context, click.Parameter, str], list[str]]
 
 def _from_status(names: Callable[[Status, click.Context], Iterable[str]]) -> Completer:
     def complete(ctx: click.Context, _: click.Parameter, incomplete: str) -> list[str]:
-        from ...api.status import GetStatus
-
         try:
             status = session_of(ctx).run(lambda client: client.ask(GetStatus(), leader=False, timeout_s=TIMEOUT_S))
         except FencepostError:

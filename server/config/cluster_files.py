@@ -17,6 +17,9 @@ from ...raft.core.level import SUPPORTED_LEVEL
 from ...storage.directory.formatting import Identity
 from ...transport.address import host_of, is_machine_name, is_wildcard
 from .settings import TlsSettings
+lazy from ...transport.tls.contexts import Files
+lazy from ...transport.tls.node import NodeTls, never_revoked
+lazy from .certificates import Authority
 
 CLIENT_PORT_OFFSET = 100
 HTTP_PORT_OFFSET = 200
@@ -74,8 +77,6 @@ def write_cluster(
 
 def first_certificates(folder: Path, hosts: Mapping[str, str]) -> dict[Path, str]:
     """The files of a new authority, and of its certificates for an administrator and for each node at its host."""
-    from .certificates import Authority
-
     authority = Authority.create(folder)
     files = authority.files() | authority.issue(ADMIN, ADMIN_ROLES)
     for node, host in hosts.items():
@@ -116,8 +117,6 @@ def tls_like(
     hosts = list(dict.fromkeys([*hosts, *_loopback_names(Path(example.cert))]))
     if not os.access(folder / "ca.key", os.R_OK):
         return table, {}, [f"fencepost cert issue {node} --role peer --host {' --host '.join(hosts)}"]
-    from .certificates import Authority
-
     return table, Authority.open(folder).issue(node, [PEER], hosts), []
 
 
@@ -133,9 +132,6 @@ def _loopback_names(certificate: Path) -> list[str]:
 
 def _check_reused(node: str, paths: Mapping[str, Path], host: str) -> None:
     """Raises :class:`TlsFailed` unless the node could start with this certificate, and clients would accept it."""
-    from ...transport.tls.contexts import Files
-    from ...transport.tls.node import NodeTls, never_revoked
-
     try:
         tls = NodeTls(node, Files(**paths), revoked=never_revoked)
     except TlsFailed as error:

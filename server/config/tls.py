@@ -1,25 +1,18 @@
 """Loads the certificates that a node's configuration names."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from ...transport.address import dialable, host_of
 from .settings import NodeConfiguration
-
-if TYPE_CHECKING:
-    from ...transport.tls.node import NodeTls, Revoked
+lazy from ...transport.tls.contexts import Files
+lazy from ...transport.tls.node import NodeTls, Revoked
 
 
 def load_tls(
     configuration: NodeConfiguration, revoked: Revoked, dialled: Callable[[], Iterable[str]] = tuple
 ) -> NodeTls | None:
     """``dialled`` is as in :func:`client_hosts`. Raises :class:`TlsFailed`."""
-    from ...transport.tls.contexts import Files
-    from ...transport.tls.node import NodeTls
-
     tls = configuration.tls
     if not tls.enabled:
         return None

@@ -1,9 +1,8 @@
 """Lets only the proxy's own callers through, because it adds the API's key to whatever it forwards."""
 
-from __future__ import annotations
-
 import hmac
-from typing import TYPE_CHECKING
+
+lazy from starlette.types import ASGIApp, Receive, Scope, Send
 
 from ...base.errors import FencepostError
 from ...base.principal import Unauthenticated
@@ -12,9 +11,6 @@ from ...transport.http.browsers import require_own_host, require_same_origin
 from ...transport.http.messages import CONNECTION, problem_of
 from ..process.accepted_secrets import AcceptedSecrets
 from .settings import ProxySettings
-
-if TYPE_CHECKING:
-    from starlette.types import ASGIApp, Receive, Scope, Send
 
 _HEADER = SECRET_HEADER.lower().encode()
 

@@ -3,17 +3,16 @@
 pytest loads it in every run, so the rest of fencepost is imported lazily.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 
-if TYPE_CHECKING:
-    from ..embedded.outbox_runner import OutboxRunner
-    from .report import CellReport, Report
+lazy from ..embedded.outbox_runner import OutboxRunner
+lazy from .cells import CELLS
+lazy from .report import CellReport, Report, Verdict
+lazy from .run import effect_contract as run
 
 _NAME = "effect_contract"
 
@@ -32,8 +31,6 @@ def effect_contract(request: pytest.FixtureRequest) -> Callable[..., Report]:
     """
 
     def run_and_check(make: Any, guarantee: Any, *, complete: bool = False, **options: Any) -> Report:
-        from .run import effect_contract as run
-
         report = run(make, guarantee, **options)
         request.node.user_properties.append((_NAME, report.summary()))
         try:
@@ -48,8 +45,6 @@ def effect_contract(request: pytest.FixtureRequest) -> Callable[..., Report]:
 @pytest.fixture
 def outbox_runner() -> Iterator[Callable[..., OutboxRunner]]:
     """Make a ``fencepost.testing.OutboxRunner``, which is closed after the test."""
-    from ..embedded.outbox_runner import OutboxRunner
-
     with ExitStack() as runners:
         yield lambda outbox, **options: runners.enter_context(OutboxRunner(outbox, **options))
 
@@ -61,8 +56,6 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
         raise pytest.UsageError(
             f"{metafunc.definition.nodeid} takes contract_cell and has no @pytest.mark.{_NAME}(make, guarantee)"
         )
-    from .cells import CELLS
-
     metafunc.parametrize("contract_cell", [cell.name for cell in CELLS], indirect=True)
 
 
@@ -71,9 +64,6 @@ def contract_cell(request: pytest.FixtureRequest) -> CellReport:
     """Run one fault scenario for a test with the ``effect_contract`` marker. The test fails on a violation. It is
     skipped if the scenario cannot be tested or the guarantee does not cover it.
     """
-    from .report import Verdict
-    from .run import effect_contract as run
-
     marker = request.node.get_closest_marker(_NAME)
     report = run(*marker.args, **marker.kwargs, only=[request.param])
     (cell,) = report.cells

@@ -1,17 +1,13 @@
 """Complete HTTP requests and responses over ASGI. Errors are problem+json (RFC 9457) with fencepost error codes."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 import msgspec
+lazy from starlette.types import ASGIApp, Receive, Scope, Send
 
 from ...base.errors import FencepostError
-
-if TYPE_CHECKING:
-    from starlette.types import ASGIApp, Receive, Scope, Send
 
 JSON = "application/json"
 PROBLEM = "application/problem+json"

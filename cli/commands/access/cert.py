@@ -15,6 +15,8 @@ from ....transport.address import host_of
 from ...app import PATH, Session, UsageProblem, subcommand
 from ...output import Column, Columns
 from ..cluster.init import about_certificates, parse_nodes
+lazy from ....server.config.certificates import AUTHORITY_DAYS, CERTIFICATE_DAYS, Authority, describe, describe_all
+lazy from ....server.config.cluster_files import replace_files
 
 folder_option = click.option(
     "--dir", "folder", metavar="DIR", type=PATH, help="The authority's directory. Default: that of --ca, or tls."
@@ -62,8 +64,6 @@ def init(session: Session, nodes: str, folder: Path | None) -> None:
 def issue(
     session: Session, name: str, roles: tuple[str, ...], hosts: tuple[str, ...], days: int | None, folder: Path | None
 ) -> None:
-    from ....server.config.certificates import AUTHORITY_DAYS, CERTIFICATE_DAYS, Authority
-
     folder = folder or _default_folder(session)
     if (path := _path(folder, name)).exists():
         raise UsageProblem(f"{path} exists; nothing was written", next_step=f"fencepost cert renew {name}")
@@ -101,9 +101,6 @@ def renew(
     finish: bool,
     folder: Path | None,
 ) -> None:
-    from ....server.config.certificates import AUTHORITY_DAYS, CERTIFICATE_DAYS, Authority, describe
-    from ....server.config.cluster_files import replace_files
-
     folder = folder or _default_folder(session)
     if ("ca" in names or finish) and (names != ("ca",) or hosts):
         raise UsageProblem("ca is renewed alone, and only ca takes --finish; nothing was written")
@@ -162,8 +159,6 @@ def _path(folder: Path, name: str) -> Path:
 
 
 def _show(session: Session, paths: Iterable[Path]) -> None:
-    from ....server.config.certificates import describe_all
-
     rows = [row for path in paths for row in describe_all(path)]
     columns: Columns = (
         "file",

@@ -13,6 +13,7 @@ from ....client.settings import ClientSettings
 from ....raft.reports import Consistency
 from ...app import Session
 from .cluster_view import Answer, ClusterView
+lazy from ....server.config.cluster_files import client_address
 
 STATUS_TIMEOUT_S = 2.0
 """The time limit for asking all nodes for their status, so that a frozen node does not use up ``--timeout``."""
@@ -74,8 +75,6 @@ async def survey(client: Client, settings: ClientSettings, limit_s: float, *, pr
 
 async def _usual_addresses(client: Client, view: ClusterView) -> dict[str, str]:
     """Nodes learn each other's client addresses only when they connect, but the log has the peer addresses."""
-    from ....server.config.cluster_files import client_address
-
     usual = {}
     address = next(at for at, each in view.answers.items() if each is view.newest)
     with suppress(FencepostError):

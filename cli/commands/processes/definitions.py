@@ -15,6 +15,10 @@ from ....server.config.cluster_files import replace_files
 from ....server.config.file import problems_of_definitions
 from ....transport.address import is_loopback
 from ...app import PATH, Session, UsageProblem, subcommand
+lazy from ....application.shared_file import differences, tables_of, toml_lines
+lazy from ....application.web_servers import loading_for_a_tool
+lazy from ....application.worker.app import VARIABLE
+lazy from ....application.worker.serving import load_outbox
 
 
 @subcommand(
@@ -59,11 +63,6 @@ def definitions(
     out: Path | None,
     check: Path | None,
 ) -> None:
-    from ....application.shared_file import differences, tables_of, toml_lines
-    from ....application.web_servers import loading_for_a_tool
-    from ....application.worker.app import VARIABLE
-    from ....application.worker.serving import load_outbox
-
     if out and check:
         raise UsageProblem("give either --out or --check")
     try:

@@ -6,6 +6,7 @@ from pathlib import Path
 import click
 
 from ...app import PATH, Session, subcommand
+lazy from ...demo.run import run
 
 
 @subcommand(
@@ -33,7 +34,6 @@ async def demo(
 ) -> int:
     # Imported here so that --help does not load the test harness.
     from ...demo.narrator import narrator_for
-    from ...demo.run import run
 
     render = session.render
     chosen = seed if seed is not None else secrets.randbelow(10_000)

@@ -29,6 +29,7 @@ from ...app import PATH, Session, UsageProblem, run_async, subcommand
 from .dev_module import CHILD_VARIABLE, run_child, supervise
 from .dev_sources import new_identity, prepare_sources
 from .node import runner_of, serve
+lazy from ....client.api import Client
 
 DEFAULT_FILE = Path("resources.toml")
 WATCH_S = 0.1
@@ -182,8 +183,6 @@ class DevNode:
         return None
 
     async def _reload(self, running: NodeConfiguration) -> None:
-        from ....client.api import Client
-
         render, endpoint = self._session.render, running.node.client
         try:
             wanted = self.load()

@@ -15,6 +15,11 @@ from ....base.forks import handle_signal
 from ....server.config.settings import RECORDS_FILE
 from ...app import Session, run_async, schedule_exit
 from .dev_sources import new_identity, prepare_sources
+lazy from ....application.web_servers import loading_for_a_tool
+lazy from ....application.worker.serving import load_outbox
+lazy from ....embedded.log.log import Log
+lazy from ....embedded.node import Node
+lazy from ....embedded.single import SingleNode
 
 CHILD_VARIABLE = "FENCEPOST_DEV_CHILD"
 """Tells the command that it is the child, and names its data directory."""
@@ -88,12 +93,6 @@ def run_child(
 
     ``announce`` gets the commands to suggest.
     """
-    from ....application.web_servers import loading_for_a_tool
-    from ....application.worker.serving import load_outbox
-    from ....embedded.log.log import Log
-    from ....embedded.node import Node
-    from ....embedded.single import SingleNode
-
     parent = os.getppid()
     session.log_to_stderr("warning", server=True)
     try:

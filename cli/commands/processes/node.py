@@ -26,6 +26,10 @@ from ...app import PATH, Session, run_async, schedule_exit, start_wait, subcomma
 from ...output import Column, Columns
 from .upgrade_steps import upgrade_steps
 lazy from ....application.outbox import Outbox
+lazy from ....application.web_servers import loading_for_a_tool
+lazy from ....application.worker.serving import load_outbox
+lazy from ....embedded.dedicated import start_with_log
+lazy from ....server.process.dedicated import run_node
 
 _config = click.option(
     "--config",
@@ -87,12 +91,8 @@ def start(session: Session, path: Path, overrides: tuple[str, ...], start_wait_s
 
 def runner_of(configuration: NodeConfiguration) -> Callable[..., Awaitable[int]]:
     """``run_node`` for this configuration. Only a node with a log loads the modules of one."""
-    from ....server.process.dedicated import run_node
-
     if configuration.log is None:
         return partial(run_node, configuration)
-    from ....embedded.dedicated import start_with_log
-
     return partial(run_node, configuration, start_with_log)
 
 
@@ -188,9 +188,6 @@ def _configuration_of(path: Path, overrides: tuple[str, ...], problems: list[str
 def _outbox_of(target: str | None, problems: list[str]) -> Outbox | None:
     if target is None:
         return None
-    from ....application.web_servers import loading_for_a_tool
-    from ....application.worker.serving import load_outbox
-
     try:
         with loading_for_a_tool(), redirect_stdout(sys.stderr):
             return load_outbox(target, needs_handlers=False)

@@ -6,6 +6,9 @@ from pathlib import Path
 import click
 
 from ...app import PATH, Session, start_wait, subcommand
+lazy from ....server.process.starting import Patience
+lazy from ....server.proxy.serving import rehearse, run_proxy
+lazy from ....server.proxy.settings import load_proxy
 
 
 @subcommand(
@@ -26,10 +29,6 @@ from ...app import PATH, Session, start_wait, subcommand
 @click.option("--check", is_flag=True, help="Validate the file and exit.")
 @start_wait
 async def proxy(session: Session, path: Path, check: bool, start_wait_s: float | None) -> int:
-    from ....server.process.starting import Patience
-    from ....server.proxy.serving import rehearse, run_proxy
-    from ....server.proxy.settings import load_proxy
-
     settings = load_proxy(path, os.environ, with_secret=check)
     if check:
         await rehearse(settings)

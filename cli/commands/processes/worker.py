@@ -5,6 +5,7 @@ import click
 from ....base.settings import parse_address
 from ....server.process.telemetry import exporting_spans
 from ...app import Session, run_async, start_wait, subcommand
+lazy from ....application.worker.serving import load_outbox, run_worker
 
 
 @subcommand(
@@ -26,8 +27,6 @@ from ...app import Session, run_async, start_wait, subcommand
 @click.option("--uvloop", is_flag=True, help="Run on uvloop, which is faster but lacks some functions of asyncio.")
 @start_wait
 def worker(session: Session, target: str, listen: str, uvloop: bool, start_wait_s: float | None) -> int:
-    from ....application.worker.serving import load_outbox, run_worker
-
     session.log_to_stderr("info", server=True)
     # Load the user's module before the event loop starts, because Django refuses queries on a running loop.
     outbox = load_outbox(target)

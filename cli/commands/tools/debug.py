@@ -10,6 +10,7 @@ import click
 
 from ...app import FencepostCommand, UsageProblem, current_session
 from ...output import Column, Renderer
+lazy from ....jepsen.crashes.real import AcksInvalid, judge_folder, live_on, read_acks
 
 EXIT_BAD = 8
 STEPS = 30
@@ -39,8 +40,6 @@ _COLUMNS = (Column.of("verdict"), Column.of("acknowledged"), Column.of("second c
     help="Write the log on its own thread, as a node does. The order is then not deterministic.",
 )
 def storage_workload(directory: Path, seed: int, steps: int, thread: bool) -> None:
-    from ....jepsen.crashes.real import live_on
-
     if directory.exists() and (not directory.is_dir() or any(directory.iterdir())):
         raise UsageProblem(f"{directory} is not an empty directory; nothing was done", next_step="name a missing one")
     # The renderer flushes each line. That matters because the tool reading the output may kill this process at once.
@@ -69,8 +68,6 @@ def storage_workload(directory: Path, seed: int, steps: int, thread: bool) -> No
 )
 @click.pass_context
 def storage_recover(ctx: click.Context, directory: Path, acks: Path) -> None:
-    from ....jepsen.crashes.real import AcksInvalid, judge_folder, read_acks
-
     render = current_session().render
     try:
         found = judge_folder(directory, read_acks(acks.read_text(encoding="utf-8", errors="replace")))

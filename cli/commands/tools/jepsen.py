@@ -8,7 +8,7 @@ import click
 from ....base.errors import HistoryInvalid
 from ...app import FencepostCommand, current_session
 from ...output import Column, Renderer
-lazy from ....testing.checkers import Explanation, History, Judgement
+lazy from ....testing.checkers import Explanation, History, Judgement, describe, lines
 
 EXIT_ILLEGAL, EXIT_UNKNOWN = 8, 1
 
@@ -78,8 +78,6 @@ def _row(file: str, history: History, judgement: Judgement) -> dict[str, Any]:
 
 
 def _explanation(explanation: Explanation, history: History) -> dict[str, Any]:
-    from ....testing.checkers import describe, lines
-
     def line(place: int) -> dict[str, Any]:
         return {"line": history.numbers[place], "operation": describe(history.operations[place])}
 

@@ -9,8 +9,12 @@ import click
 from ....base.units import SECOND
 from ...app import FencepostCommand, current_session
 from ...output import Column
-lazy from ....jepsen.proof.plan import Plan
+lazy from ....jepsen.proof.mutants import MUTANTS
+lazy from ....jepsen.proof.plan import Plan, from_json, to_json
+lazy from ....jepsen.proof.replay import replay_command, run_plan
+lazy from ....jepsen.proof.replay import shrink as shrunk_of
 lazy from ....jepsen.proof.run import Result
+lazy from ....jepsen.proof.schedule import plan_of
 
 EXIT_VIOLATED = 8
 SEEDS_MAX = 1_000_000
@@ -74,9 +78,6 @@ class FaultNumbers(click.ParamType[tuple[int, ...]]):
 @_NODES
 @click.pass_context
 def run(ctx: click.Context, seeds: range, nodes: int | None) -> None:
-    from ....jepsen.proof.replay import run_plan
-    from ....jepsen.proof.schedule import plan_of
-
     render = current_session().render
     rows = []
     for seed in seeds:
@@ -111,11 +112,6 @@ def run(ctx: click.Context, seeds: range, nodes: int | None) -> None:
 @click.option("--shrink", is_flag=True, help="Find the smallest plan that fails the same way.")
 @click.pass_context
 def replay(ctx: click.Context, /, seed: int, shrink: bool, mutant: str, save_plan: Path | None, **asked: Any) -> None:
-    from ....jepsen.proof.mutants import MUTANTS
-    from ....jepsen.proof.plan import to_json
-    from ....jepsen.proof.replay import replay_command, run_plan
-    from ....jepsen.proof.replay import shrink as shrunk_of
-
     session = current_session()
     if mutant and mutant not in MUTANTS:
         raise click.BadParameter(f"no mutant {mutant!r}", ctx, param_hint="--mutant")
@@ -152,9 +148,6 @@ def _plan(
     from_boot: bool,
     plan_file: Path | None,
 ) -> Plan:
-    from ....jepsen.proof.plan import from_json
-    from ....jepsen.proof.schedule import plan_of
-
     plan = plan_of(seed, nodes=nodes)
     if plan_file is not None:
         try:
@@ -176,8 +169,6 @@ def _plan(
 
 def _report(plan: Plan, result: Result, mutant: str = "") -> dict[str, Any]:
     """Return the row for one seed's result, and print it now if the output format is line by line."""
-    from ....jepsen.proof.replay import replay_command
-
     render = current_session().render
     failure = result.failure
     row = {
