@@ -29,6 +29,7 @@ from .output import Renderer, ask, drop_stdout
 lazy from ..api.method import Request
 lazy from ..client.api import Client
 lazy from ..server.process.logs import configure_logging
+lazy from .advice import advise
 
 Subcommands = Mapping[str, tuple[str, str] | click.Command]
 """By name: a group, or the ``module:name`` of a subcommand in the package ``commands`` and its summary."""
@@ -212,8 +213,6 @@ class FencepostCommand(_Documented):
         try:
             return super().invoke(ctx)
         except (NoEndpoint, NoLeader) as error:
-            from .advice import advise
-
             settings = current_session().settings
             file = ctx.meta.get(_FLAGS, {}).get("context") or os.environ.get("FENCEPOST_CONTEXT", "")
             folders = dict.fromkeys((Path(), Path(file).parent if file.endswith(".toml") else Path()))
@@ -276,8 +275,6 @@ class FencepostGroup(_Documented, click.Group):
             formatter.write_dl([(name, self.summary(name)) for name in self.lazy])
 
     def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
-        from click.shell_completion import CompletionItem
-
         names = [CompletionItem(name, help=self.summary(name)) for name in self.lazy if name.startswith(incomplete)]
         return names + click.Command.shell_complete(self, ctx, incomplete)  # A group's method would import them all.
 

@@ -241,8 +241,6 @@ class Renderer:
         """A console for a live display of our own figures and names, if the stream is a person's terminal."""
         if self.machine or not (sys.stderr if stderr else sys.stdout).isatty():
             return None
-        from rich.console import Console
-
         return Console(stderr=stderr, no_color=not self.colored(stderr=stderr), markup=False, emoji=False)
 
     def colored(self, *, stderr: bool = False) -> bool:

@@ -10,6 +10,7 @@ from ..client.api import Client
 from ..outbox.state.command_state import CommandState
 from ..outbox.state.record import TERMINAL
 from .output import Unfinished
+lazy from ..api.status import GetStatus  # Lazy, so that submitting a single command starts quickly.
 
 LOOKUP_TIMEOUT_S = 1.0
 """How long each question about a command may take after --timeout has expired."""
@@ -27,8 +28,6 @@ async def explained(client: Client, operation_id: str, error: FencepostError, *,
 
 
 async def _advice(client: Client, command: CommandDetail) -> str:
-    from ..api.status import GetStatus  # Imported late, so that submitting a single command starts quickly.
-
     if command.state in TERMINAL:
         return suggested("command show", command.id)
     if command.state is CommandState.IN_DOUBT:

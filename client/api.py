@@ -28,8 +28,11 @@ from .reroutes import Reroutes
 from .routes import Routes
 from .search import SWEEP_S
 lazy from ..api.proposals.codec import Codec
+lazy from . import proposals  # Most programs only submit commands.
+lazy from .channel import session_of  # Most programs never use leases.
 lazy from .holder import Campaign
 lazy from .lease import lease_options
+lazy from .settings import resolve
 
 TTL_S = 10.0
 """The default duration of a lease."""
@@ -73,8 +76,6 @@ class Client(AdminClient):
         credentials: Credentials | None = None,
     ) -> None:
         if endpoints is None:
-            from .settings import resolve
-
             found = resolve({})
             endpoints, cluster_id = found.endpoints, cluster_id or found.cluster_id
             credentials = credentials or found.credentials()
@@ -197,8 +198,6 @@ class Client(AdminClient):
 
         A cluster without a state machine takes only bytes without an id, and just appends them to its log.
         """
-        from . import proposals  # Imported here, because most programs only submit commands.
-
         proposal = proposals.Proposal(data, check_id(id), result_type, commands, results)
         return await proposals.proposer_of(self._engines.current()).propose(proposal, self._limit_s(timeout_s))
 
@@ -225,7 +224,6 @@ class Client(AdminClient):
         ``timeout_s`` limits the wait; 0 tries once, and None also waits through outages. Raises :class:`ScopeHeld`,
         :class:`NoLeader` or :class:`NoEndpoint` at the timeout, and :class:`Busy` at the limit of leases or waiters.
         """
-        from .channel import session_of  # Imported here, because most programs never use leases.
         options = lease_options(scope, ttl_s, margin_s, holder, timeout_s)
         return Campaign(
             lambda: session_of(self._engines.current(), self._clock, self._randomness), options, self._timeout_s

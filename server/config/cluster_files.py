@@ -19,7 +19,7 @@ from ...transport.address import host_of, is_machine_name, is_wildcard
 from .settings import TlsSettings
 lazy from ...transport.tls.contexts import Files
 lazy from ...transport.tls.node import NodeTls, never_revoked
-lazy from .certificates import Authority
+lazy from .certificates import Authority, describe
 
 CLIENT_PORT_OFFSET = 100
 HTTP_PORT_OFFSET = 200
@@ -123,8 +123,6 @@ def tls_like(
 def _loopback_names(certificate: Path) -> list[str]:
     """``localhost`` if this certificate has it. Health checks dial that name, so a new node's needs it too."""
     try:
-        from .certificates import describe
-
         return [host for host in describe(certificate)["hosts"] if host == "localhost"]
     except TlsFailed:  # The certificate is on another machine, so its names are unknown.
         return []

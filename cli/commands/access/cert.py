@@ -10,13 +10,12 @@ import click
 from ....base.errors import CommandInvalid
 from ....base.principal import PEER, parse_roles
 from ....base.settings import parse_name
-from ....server.config.cluster_files import TLS_FOLDER, first_certificates, write_new
+from ....server.config.cluster_files import TLS_FOLDER, first_certificates, replace_files, write_new
 from ....transport.address import host_of
 from ...app import PATH, Session, UsageProblem, subcommand
 from ...output import Column, Columns
 from ..cluster.init import about_certificates, parse_nodes
 lazy from ....server.config.certificates import AUTHORITY_DAYS, CERTIFICATE_DAYS, Authority, describe, describe_all
-lazy from ....server.config.cluster_files import replace_files
 
 folder_option = click.option(
     "--dir", "folder", metavar="DIR", type=PATH, help="The authority's directory. Default: that of --ca, or tls."

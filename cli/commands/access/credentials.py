@@ -14,6 +14,7 @@ from ....base.principal import make_token, parse_roles, parse_serial, token_hash
 from ...app import Session, subcommand
 from ...output import Column
 from .cert import find_certificate, folder_option
+lazy from ....server.config.certificates import describe
 
 _SERIAL = r"(?i)(0x|serial=)[0-9a-f:]+|[0-9a-f:]{12,}"
 """Matches a serial number, which needs a prefix or at least 12 digits.
@@ -78,8 +79,6 @@ def revoke(session: Session, name: str) -> None:
 @folder_option
 def revoke_certificate(session: Session, certificate: str, folder: Path | None) -> None:
     if os.path.isfile(path := find_certificate(session, folder, certificate)):
-        from ....server.config.certificates import describe  # imported late: it needs an optional library
-
         described = describe(path)
         if not described["roles"]:
             raise CommandInvalid(

@@ -6,7 +6,8 @@ from pathlib import Path
 import click
 
 from ...app import PATH, Session, subcommand
-lazy from ...demo.run import run
+lazy from ...demo.narrator import narrator_for
+lazy from ...demo.run import run  # Lazy, so that --help does not load the test harness.
 
 
 @subcommand(
@@ -32,9 +33,6 @@ lazy from ...demo.run import run
 async def demo(
     session: Session, nodes: str, scenario: str, keep: Path | None, seed: int | None, plain: bool, show_page: bool
 ) -> int:
-    # Imported here so that --help does not load the test harness.
-    from ...demo.narrator import narrator_for
-
     render = session.render
     chosen = seed if seed is not None else secrets.randbelow(10_000)
     return await run(render, narrator_for(render, plain), scenario, int(nodes), chosen, keep, show_page=show_page)

@@ -8,7 +8,8 @@ import click
 from ....base.errors import HistoryInvalid
 from ...app import FencepostCommand, current_session
 from ...output import Column, Renderer
-lazy from ....testing.checkers import Explanation, History, Judgement, describe, lines
+lazy from ....testing.checkers import STEPS_MAX, Explanation, History, Judgement, describe, lines, read_history
+lazy from ....testing.checkers import check as judge
 
 EXIT_ILLEGAL, EXIT_UNKNOWN = 8, 1
 
@@ -37,8 +38,6 @@ _COLUMNS = (
 @click.option("--steps", type=click.IntRange(1), metavar="N", help="Search limit per key. Default: five million.")
 @click.pass_context
 def check(ctx: click.Context, files: tuple[str, ...], steps: int | None) -> None:
-    from ....testing.checkers import STEPS_MAX, check, read_history
-
     session = current_session()
     render = session.render
     rows: list[dict[str, Any]] = []
@@ -50,7 +49,7 @@ def check(ctx: click.Context, files: tuple[str, ...], steps: int | None) -> None
             render.error(error)
             bad = True
             continue
-        judgement = check(history.operations, history.model, steps_max=steps or STEPS_MAX)
+        judgement = judge(history.operations, history.model, steps_max=steps or STEPS_MAX)
         row = _row(click.format_filename(file), history, judgement)
         rows.append(row)
         if render.format == "jsonl":
