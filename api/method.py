@@ -169,11 +169,11 @@ def change[Class: type[Request[Any]]](
     )
 
 
-def serves[Handler: Callable[..., Any]](request: type[Request[Any]]) -> Callable[[Handler], Handler]:
+def serves[Handler: Callable[..., Any]](*requests: type[Request[Any]]) -> Callable[[Handler], Handler]:
     """Mark a handler for the router: ``(query) -> reply`` for a :class:`Query`, otherwise ``(request, Reply)``."""
 
     def mark(handler: Any) -> Any:
-        handler.serves = request
+        handler.serves = requests
         return handler
 
     return mark

@@ -108,4 +108,4 @@ class CallRouter:
 
 @cache
 def _served_by(owner: type) -> list[tuple[str, type[Request[Any]]]]:
-    return [(name, each.serves) for name, each in inspect.getmembers(owner) if hasattr(each, "serves")]
+    return [(name, request) for name, each in inspect.getmembers(owner) for request in getattr(each, "serves", ())]

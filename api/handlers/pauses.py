@@ -22,19 +22,12 @@ class PauseCalls:
     report: Callable[[str, bool], Paused]
     """Builds the reply from the resource's name and whether the applied pause or resume entry changed anything."""
 
-    @serves(PauseResource)
-    def pause(self, request: PauseResource, reply: Reply[Paused]) -> None:
-        self._set(request, reply, paused=True)
-
-    @serves(ResumeResource)
-    def resume(self, request: ResumeResource, reply: Reply[Paused]) -> None:
-        self._set(request, reply, paused=False)
-
-    def _set(self, request: PauseRequest, reply: Reply[Paused], *, paused: bool) -> None:
+    @serves(PauseResource, ResumeResource)
+    def set_pause(self, request: PauseRequest, reply: Reply[Paused]) -> None:
         self.require_leader()
         check_note(request.note)
         name = request.name
         if not self.has_resource(name) and name not in self.cluster.pauses:
             raise NotFound(f"the leader has no resource {name!r}", next_step="fencepost resource list")
-        entry = encode_change(SetPause(name, paused, request.by, request.note))
+        entry = encode_change(SetPause(name, isinstance(request, PauseResource), request.by, request.note))
         self.levels.propose(entry, request.limit_s, reply, lambda changed: self.report(name, changed))

@@ -67,49 +67,21 @@ class RecordCalls(LoopObserver):
 
     @serves(AppendRecords)
     def append(self, request: AppendRecords, reply: Reply[Any]) -> None:
-        self._begin(request, reply, size=sum(len(record) for each in request.appends for record in each.records))
+        self.begin(request, reply, size=sum(len(record) for each in request.appends for record in each.records))
 
-    @serves(ReadRecords)
-    def read(self, request: ReadRecords, reply: Reply[Any]) -> None:
-        self._begin(request, reply)
-
-    @serves(GetLogInfo)
-    def info(self, request: GetLogInfo, reply: Reply[Any]) -> None:
-        self._begin(request, reply)
-
-    @serves(TruncateRecords)
-    def truncate(self, request: TruncateRecords, reply: Reply[Any]) -> None:
-        self._begin(request, reply)
-
-    @serves(SaveCursor)
-    def save_cursor(self, request: SaveCursor, reply: Reply[Any]) -> None:
-        self._begin(request, reply)
-
-    @serves(ConfirmCursor)
-    def confirm_cursor(self, request: ConfirmCursor, reply: Reply[Any]) -> None:
-        self._begin(request, reply)
-
-    @serves(DeleteCursor)
-    def delete_cursor(self, request: DeleteCursor, reply: Reply[Any]) -> None:
-        self._begin(request, reply)
-
-    @serves(RebuildDelivery)
-    def rebuild_delivery(self, request: RebuildDelivery, reply: Reply[Any]) -> None:
-        self._begin(request, reply)
-
-    @serves(SkipRecord)
-    def skip_record(self, request: SkipRecord, reply: Reply[Any]) -> None:
-        self._begin(request, reply)
-
-    @serves(ConfirmDelivery)
-    def confirm_delivery(self, request: ConfirmDelivery, reply: Reply[Any]) -> None:
-        self._begin(request, reply)
-
-    @serves(DeleteDelivery)
-    def delete_delivery(self, request: DeleteDelivery, reply: Reply[Any]) -> None:
-        self._begin(request, reply)
-
-    def _begin(self, request: Timed[Any], reply: Reply[Any], *, size: int = 0) -> None:
+    @serves(
+        ReadRecords,
+        GetLogInfo,
+        TruncateRecords,
+        SaveCursor,
+        ConfirmCursor,
+        DeleteCursor,
+        RebuildDelivery,
+        SkipRecord,
+        ConfirmDelivery,
+        DeleteDelivery,
+    )
+    def begin(self, request: Timed[Any], reply: Reply[Any], *, size: int = 0) -> None:
         if self._loop.stopped:
             raise NotLeader("this node has stopped")
         if not is_stale(request):

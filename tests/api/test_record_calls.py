@@ -23,11 +23,11 @@ async def test_a_write_under_way_is_unknown_and_a_read_is_sent_on(stops):
 
     calls = RecordCalls(loop, lambda request: may_answer.wait(), str)
     calls.append(AppendRecords([Append("a", [b"a"], None)]), reply_to("append"))
-    calls.truncate(TruncateRecords(1), reply_to("truncate"))
-    calls.save_cursor(SaveCursor("c", 1, 0, False), reply_to("save"))
-    calls.delete_cursor(DeleteCursor("c"), reply_to("delete"))
-    calls.read(ReadRecords(1), reply_to("read"))
-    calls.read(ReadRecords(1, consistency=Consistency("stale")), reply_to("stale"))
+    calls.begin(TruncateRecords(1), reply_to("truncate"))
+    calls.begin(SaveCursor("c", 1, 0, False), reply_to("save"))
+    calls.begin(DeleteCursor("c"), reply_to("delete"))
+    calls.begin(ReadRecords(1), reply_to("read"))
+    calls.begin(ReadRecords(1, consistency=Consistency("stale")), reply_to("stale"))
     if stops:
         calls.stopped()
     else:

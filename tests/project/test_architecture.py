@@ -35,7 +35,8 @@ def test_each_admin_method_is_served_where_the_page_says() -> None:
         (names[request], "api/handlers" if path.parent == ROOT / "api/handlers" else path.relative_to(ROOT).as_posix())
         for path in module_files()
         if not path.is_relative_to(ROOT / "jepsen")  # The simulation adds methods of its own.
-        for request in re.findall(r"@serves\((?:\w+\.)*(\w+)\)", path.read_text(encoding="utf-8"))
+        for arguments in re.findall(r"@serves\(([^)]*)\)", path.read_text(encoding="utf-8"))
+        for request in re.findall(r"(?:\w+\.)*(\w+)", arguments)
     }
     listed = {method: path for (path,), methods in table("Served in") for method in methods}
     assert served == set((dict.fromkeys(names.values(), "api/handlers") | listed).items())
