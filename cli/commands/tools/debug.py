@@ -9,13 +9,13 @@ from pathlib import Path
 import click
 
 from ...app import FencepostCommand, UsageProblem, current_session
-from ...output import Column, Renderer
+from ...output import Renderer
 lazy from ....jepsen.crashes.real import AcksInvalid, judge_folder, live_on, read_acks
 
 EXIT_BAD = 8
 STEPS = 30
 
-_COLUMNS = (Column.of("verdict"), Column.of("acknowledged"), Column.of("second crashes"))
+_COLUMNS = ("verdict", "acknowledged", "second crashes")
 
 
 @click.command(

@@ -7,20 +7,13 @@ import click
 
 from ....base.errors import HistoryInvalid
 from ...app import FencepostCommand, current_session
-from ...output import Column, Renderer
+from ...output import Renderer
 lazy from ....testing.checkers import STEPS_MAX, Explanation, History, Judgement, describe, lines, read_history
 lazy from ....testing.checkers import check as judge
 
 EXIT_ILLEGAL, EXIT_UNKNOWN = 8, 1
 
-_COLUMNS = (
-    Column.of("file"),
-    Column.of("verdict"),
-    Column.of("model"),
-    Column.of("operations"),
-    Column.of("keys"),
-    Column.of("steps"),
-)
+_COLUMNS = ("file", "verdict", "model", "operations", "keys", "steps")
 
 
 @click.command(

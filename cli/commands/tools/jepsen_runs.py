@@ -8,7 +8,6 @@ import click
 
 from ....base.units import SECOND
 from ...app import FencepostCommand, current_session
-from ...output import Column
 lazy from ....jepsen.proof.mutants import MUTANTS
 lazy from ....jepsen.proof.plan import Plan, from_json, to_json
 lazy from ....jepsen.proof.replay import replay_command, run_plan
@@ -19,15 +18,7 @@ lazy from ....jepsen.proof.schedule import plan_of
 EXIT_VIOLATED = 8
 SEEDS_MAX = 1_000_000
 
-_COLUMNS = (
-    Column.of("seed"),
-    Column.of("verdict"),
-    Column.of("nodes"),
-    Column.of("virtual s"),
-    Column.of("events"),
-    Column.of("digest"),
-    Column.of("about"),
-)
+_COLUMNS = ("seed", "verdict", "nodes", "virtual s", "events", "digest", "about")
 
 Option = Callable[[Any], Any]
 _NODES: Option = click.option(
