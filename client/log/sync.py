@@ -4,15 +4,25 @@ import asyncio
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime
-from functools import partial
-from typing import Any
+from functools import partial, wraps
+from typing import Any, Concatenate
 from uuid import UUID
 
-from ...api.records import LogInfo
 from ...base.errors import TransportError
 from ...base.times import Duration
 from .client import LogClient
 from .reading import Record, decoded
+
+
+def _blocking[**P, R](
+    method: Callable[Concatenate[LogClient[Any], P], Coroutine[Any, Any, R]],
+) -> Callable[Concatenate[SyncLog[Any], P], R]:
+    @wraps(method)
+    def call(self: SyncLog[Any], /, *args: P.args, **kwargs: P.kwargs) -> R:
+        result: R = self._wait_for(method(self._log, *args, **kwargs))
+        return result
+
+    return call
 
 
 class SyncLog[T]:
@@ -49,9 +59,7 @@ class SyncLog[T]:
         read = partial(self._log.read, stream=stream, end=end, since=since, backwards=backwards)
         return list(self._wait_for(read(start, limit, consistency=consistency, timeout_s=timeout_s)))
 
-    def version(self, stream: str, *, consistency: str = "linearizable", timeout_s: Duration | None = None) -> int:
-        """As :meth:`LogClient.version`."""
-        return int(self._wait_for(self._log.version(stream, consistency=consistency, timeout_s=timeout_s)))
+    version = _blocking(LogClient.version)
 
     def follow(
         self,
@@ -82,41 +90,12 @@ class SyncLog[T]:
         while True:
             yield from decoded(self._wait_for(pages.next_page()), self._log._codec)
 
-    def save_cursor(
-        self, name: str, handled: Record[Any] | int, *, rewind: bool = False, timeout_s: Duration | None = None
-    ) -> int:
-        """As :meth:`LogClient.save_cursor`."""
-        return int(self._wait_for(self._log.save_cursor(name, handled, rewind=rewind, timeout_s=timeout_s)))
-
-    def confirm_cursor(self, name: str, *, timeout_s: Duration | None = None) -> int:
-        """As :meth:`LogClient.confirm_cursor`."""
-        return int(self._wait_for(self._log.confirm_cursor(name, timeout_s=timeout_s)))
-
-    def delete_cursor(self, name: str, *, timeout_s: Duration | None = None) -> None:
-        """As :meth:`LogClient.delete_cursor`."""
-        self._wait_for(self._log.delete_cursor(name, timeout_s=timeout_s))
-
-    def rebuild_delivery(self, name: str, start: int = 1, *, timeout_s: Duration | None = None) -> int:
-        """As :meth:`LogClient.rebuild_delivery`."""
-        return int(self._wait_for(self._log.rebuild_delivery(name, start, timeout_s=timeout_s)))
-
-    def skip_record(self, name: str, offset: int, *, timeout_s: Duration | None = None) -> None:
-        """As :meth:`LogClient.skip_record`."""
-        self._wait_for(self._log.skip_record(name, offset, timeout_s=timeout_s))
-
-    def confirm_delivery(self, name: str, *, timeout_s: Duration | None = None) -> int:
-        """As :meth:`LogClient.confirm_delivery`."""
-        return int(self._wait_for(self._log.confirm_delivery(name, timeout_s=timeout_s)))
-
-    def delete_delivery(self, name: str, *, timeout_s: Duration | None = None) -> None:
-        """As :meth:`LogClient.delete_delivery`."""
-        self._wait_for(self._log.delete_delivery(name, timeout_s=timeout_s))
-
-    def truncate(self, *, before: int, timeout_s: Duration | None = None) -> int:
-        """As :meth:`LogClient.truncate`."""
-        return int(self._wait_for(self._log.truncate(before=before, timeout_s=timeout_s)))
-
-    def info(self, *, consistency: str = "linearizable", timeout_s: Duration | None = None) -> LogInfo:
-        """As :meth:`LogClient.info`."""
-        info: LogInfo = self._wait_for(self._log.info(consistency=consistency, timeout_s=timeout_s))
-        return info
+    save_cursor = _blocking(LogClient.save_cursor)
+    confirm_cursor = _blocking(LogClient.confirm_cursor)
+    delete_cursor = _blocking(LogClient.delete_cursor)
+    rebuild_delivery = _blocking(LogClient.rebuild_delivery)
+    skip_record = _blocking(LogClient.skip_record)
+    confirm_delivery = _blocking(LogClient.confirm_delivery)
+    delete_delivery = _blocking(LogClient.delete_delivery)
+    truncate = _blocking(LogClient.truncate)
+    info = _blocking(LogClient.info)

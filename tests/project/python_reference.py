@@ -84,7 +84,7 @@ def _members(cls: type) -> dict[str, Definition]:
                 assigned = _definitions(init.body).items()
                 own |= {name[5:]: each for name, each in assigned if name.startswith("self.") and each.doc}
             for name, each in own.items():
-                if wrapped := re.fullmatch(r"\w+ = _\w+\((Client\.\w+)\)", ast.unparse(each.node)):
+                if wrapped := re.fullmatch(r"\w+ = _\w+\((\w*Client\.\w+)\)", ast.unparse(each.node)):
                     each = Definition(name, ast.Pass(), f"As ``{wrapped[1]}``.")
                 if name in found:  # An override inherits the docstring.
                     found[name] = found[name]._replace(doc=found[name].doc or each.doc)
