@@ -3,10 +3,9 @@
 import asyncio
 from typing import Any
 
-from ..base.durations import optional_seconds
 from ..base.errors import CommandFailed, OperationIdReused, OutcomeUnknown, ResultLost
 from ..base.owner_loop import on_loop
-from ..base.times import Duration
+from ..base.times import Duration, optional_seconds
 from ..base.values import equal_but_for_set_order, suggested
 from ..outbox.requests import Wait
 from ..outbox.state.codec import Command

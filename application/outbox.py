@@ -10,13 +10,12 @@ from uuid import UUID
 
 from ..api.commands import CommandDecision
 from ..api.findings import findings_of
-from ..base.durations import optional_seconds
 from ..base.errors import ConfigurationError, FencepostError
 from ..base.metadata import check_metadata
 from ..base.operation_ids import new_operation_id
 from ..base.owner_loop import OwnerLoop, on_owner_loop
 from ..base.settings import parse_name
-from ..base.times import Duration, moment_ns
+from ..base.times import Duration, moment_ns, optional_seconds
 from ..base.tracing import current_trace
 from ..base.values import json_or_text
 from ..client.command import id_text

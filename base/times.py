@@ -32,6 +32,10 @@ def seconds(duration: Duration) -> float:
     return limited
 
 
+def optional_seconds(duration: Duration | None) -> float | None:
+    return None if duration is None else seconds(duration)
+
+
 def duration_ns(duration: Duration) -> int:
     return int(seconds(duration) * SECOND)
 

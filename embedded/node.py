@@ -18,10 +18,9 @@ from ..api.proposals.codec import Codec, checked, fields_of
 from ..api.proposals.envelope import Envelope, ProposalRetention, checked_retention, encode_envelope, wrap
 from ..application.outbox import Outbox
 from ..application.runtimes import Runtime
-from ..base.durations import optional_seconds
 from ..base.errors import ConfigurationError, OutcomeUnknown, TransportError
 from ..base.owner_loop import OwnerLoop, iterates_on_owner_loop, on_owner_loop
-from ..base.times import Duration, seconds
+from ..base.times import Duration, optional_seconds, seconds
 from ..base.units import SECOND
 from ..client.api import TTL_S
 from ..client.backup import Backup, save_from_node
@@ -177,7 +176,7 @@ class Node[C, R]:
         self._runtime: Runtime = own_thread
         self._before_start: Callable[[RunningNode], None] = lambda running: None
         """A hook that may refuse the start. It runs after the log is read, and before anything is written to it."""
-        self._start_wait_s = None if start_wait_s is None else seconds(start_wait_s)
+        self._start_wait_s = optional_seconds(start_wait_s)
         self._patience = Patience()
         self._starting = asyncio.Lock()
 

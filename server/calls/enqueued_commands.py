@@ -6,10 +6,9 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from ...api.proposals.envelope import ApplyResult, decode_names
-from ...base.durations import optional_seconds
 from ...base.errors import CommandFailed, FencepostError, OutcomeUnknown, ResultLost
 from ...base.owner_loop import OwnerLoop
-from ...base.times import Duration
+from ...base.times import Duration, optional_seconds
 from ...base.values import json_or_text, suggested
 from ...outbox.state.changes import Changes
 from ...outbox.state.command_state import CommandState
