@@ -5,6 +5,7 @@ import sys
 from importlib import import_module
 from operator import attrgetter
 from types import FunctionType, ModuleType
+lazy from importlib import metadata
 
 from .errors import ConfigurationError
 
@@ -52,8 +53,6 @@ def _is_used_in(module: ModuleType, name: str) -> bool:
 
 
 def _version_of(library: str) -> str:
-    from importlib import metadata  # This import is slow, and only the error needs it.
-
     try:
         return metadata.version(library)
     except metadata.PackageNotFoundError:

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from decimal import Decimal
 from pathlib import Path
 from typing import Any
+lazy import difflib
 
 from .times import FOREVER_NS
 from .values import decode_text
@@ -256,8 +257,6 @@ def show(value: Any) -> str:
 
 
 def did_you_mean(word: str, known: Iterable[str]) -> str:
-    import difflib  # Imported late: only error messages need it, and every CLI run imports this module.
-
     close = difflib.get_close_matches(word, list(known), n=1, cutoff=0.6)
     return f"; did you mean {close[0]!r}?" if close else ""
 

@@ -3,19 +3,16 @@
 The library is used only if the process has imported it already, so that programs without it pay nothing.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from contextvars import ContextVar
-from typing import TYPE_CHECKING
+
+lazy from opentelemetry.context import Context
+lazy from opentelemetry.trace import Span, get_current_span
+lazy from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
 from .metadata import NO_METADATA, trace_context
-
-if TYPE_CHECKING:
-    from opentelemetry.context import Context
-    from opentelemetry.trace import Span
 
 _HANDLED: ContextVar[Mapping[str, str]] = ContextVar("fencepost_trace", default=NO_METADATA)
 """The trace context of the command whose handler is running."""
@@ -28,8 +25,6 @@ def has_opentelemetry() -> bool:
 def current_trace() -> Mapping[str, str]:
     """The trace context of the caller's span, or else of the command that it handles. Empty if there is none."""
     if "opentelemetry.trace" in sys.modules:
-        from opentelemetry.trace import get_current_span
-
         return trace_of(get_current_span()) or _HANDLED.get()
     return _HANDLED.get()
 
@@ -44,8 +39,6 @@ def trace_of(span: Span) -> dict[str, str]:
 
 def parent_of(trace: Mapping[str, str]) -> Context:
     """The OpenTelemetry context for a trace context. It does not depend on the application's choice of propagators."""
-    from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
-
     return TraceContextTextMapPropagator().extract(trace)
 
 

@@ -55,6 +55,7 @@ from .replay_guard import ReplayGuard
 from .running_node import RunningNode, is_in_use_here
 from .settings import NodeSettings, configuration_of
 from .single import ADDRESS, SingleNode
+lazy from .asgi import MountedApp
 
 TIMEOUT_S = 30.0
 """Default timeout of proposals, submissions and reads."""
@@ -542,8 +543,6 @@ class Node[C, R]:
         It answers 503 while the node is not running. All callers but the node's own user need a token. With
         ``insecure``, all callers have every right, so your application must authenticate them.
         """
-        from .asgi import MountedApp  # This is imported late, because it loads the HTTP libraries.
-
         return MountedApp(lambda: (self._running_node, self._owner_loop), trust_all=insecure)
 
     @property

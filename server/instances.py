@@ -6,14 +6,13 @@ what a node has seen for itself. The record is part of the cluster's state machi
 it must not be believed before it is committed, nor hold up a membership change.
 """
 
-from collections.abc import Callable, Collection, Sequence
-from typing import Any
+from collections.abc import Callable, Collection
 
-from ..raft.core.entry import Entry, EntryKind
+from ..raft.core.entry import EntryKind
 from ..raft.node.apply.cluster import Instances, encode_change
 from ..raft.node.loop import RaftLoop
 from ..raft.node.observers import LoopObserver
-from ..raft.node.waiters.proposals import ProposalSink
+from ..raft.node.waiters.proposals import Unawaited
 from ..storage.directory.identity import DataDirectory
 from ..transport.peers.identities import PeerIdentities
 
@@ -41,7 +40,7 @@ class InstanceRecorder(LoopObserver):
         self._disconnect = disconnect
         self._followed = -1
         self._next_check = 0
-        self._proposal = _Proposal()
+        self._proposal = Unawaited()
 
     def unrecorded(self) -> Instances | None:
         """The admitted members' instances that the log lacks, or None. A node that has met none records nothing."""
@@ -67,21 +66,3 @@ class InstanceRecorder(LoopObserver):
         if ready and (missing := self.unrecorded()):
             self._proposal.pending = True
             loop.propose_internal(EntryKind.CLUSTER, (encode_change(missing),), self._proposal, (None,))
-
-
-class _Proposal(ProposalSink):
-    """Tracks whether a proposal is pending. Its result is ignored, because the next check sees what is missing."""
-
-    pending = False
-
-    def refused(self, keys: Sequence[Any], code: str, leader: str) -> None:
-        self.pending = False
-
-    def applied(self, keys: Sequence[Any], entries: Sequence[Entry], results: Sequence[Any]) -> None:
-        self.pending = False
-
-    def lost(self, keys: Sequence[Any]) -> None:
-        self.pending = False
-
-    def unknown(self, keys: Sequence[Any]) -> None:
-        self.pending = False

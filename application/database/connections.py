@@ -8,6 +8,8 @@ from collections.abc import Callable
 from contextlib import AsyncExitStack
 from typing import Any
 
+lazy from django.db import connections
+
 from ...base.errors import ConfigurationError
 from ...base.foreign import is_instance
 from ...resources.python.around import awaited
@@ -47,8 +49,6 @@ def driver_finder(connection: Any, own: Callable[[], Any]) -> Callable[[], Any]:
     With SQLAlchemy, ``own()`` returns its connection to the ledger, once that is known.
     """
     if is_django(connection):
-        from django.db import connections
-
         wrapper = connections[connection.alias]  # Look it up now, since each thread has its own.
         return lambda: wrapper.connection
     if not is_instance(connection, "sqlalchemy", "Session", "Connection", "AsyncSession", "AsyncConnection"):

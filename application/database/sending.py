@@ -3,6 +3,8 @@
 import sys
 from typing import Any
 
+lazy from psycopg import errors, pq
+
 from ...base.foreign import is_instance
 from .connections import resolved
 
@@ -36,8 +38,6 @@ def _can_use_libpq(driver: Any) -> bool:
 
 def _through_libpq(driver: Any, script: str) -> bool:
     """Send through libpq, which takes a third of a cursor's processor time, and saves the round trip of BEGIN."""
-    from psycopg import errors, pq
-
     begin = "" if driver.pgconn.transaction_status or driver.autocommit else "BEGIN;"
     with driver.lock:
         result = driver.pgconn.exec_((begin + script).encode())

@@ -8,7 +8,10 @@ import asyncio
 import sqlite3
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
+
+lazy from django.db.transaction import atomic
+lazy from sqlalchemy.dialects.postgresql.asyncpg import AsyncAdapt_asyncpg_connection
 
 from ...base.errors import ConfigurationError
 from ...base.foreign import is_instance
@@ -26,9 +29,6 @@ from .sending import send
 from .sessions import SessionWatch
 from .steps import UNFINISHED, LedgerSteps
 from .watch import Watch
-
-if TYPE_CHECKING:
-    from sqlalchemy.dialects.postgresql.asyncpg import AsyncAdapt_asyncpg_connection
 
 _SQLALCHEMY = ("Session", "Connection", "AsyncSession", "AsyncConnection")
 
@@ -209,8 +209,6 @@ class Transaction:
         elif is_instance(connection, "asyncpg", "Connection", "PoolConnectionProxy"):
             await _enter(stack, connection.transaction())
         elif is_django(connection):
-            from django.db.transaction import atomic
-
             if not (connection.in_atomic_block or connection.get_autocommit()):
                 # Without autocommit, atomic() only makes a savepoint, and leaves the commit to the application.
                 connection.commit()

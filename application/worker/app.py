@@ -7,6 +7,9 @@ from http import HTTPStatus
 from pathlib import Path
 from typing import Any
 
+lazy from django.conf import settings
+lazy from django.db import transaction
+lazy from django.http import HttpResponse
 lazy from starlette.types import ASGIApp, Receive, Scope, Send
 
 from ...base.errors import ConfigurationError
@@ -105,9 +108,6 @@ class Worker:
 
     def django_view(self) -> Callable[[Any], Any]:
         """A view for ``urlpatterns``. It is exempt from CSRF checks, required logins and ``ATOMIC_REQUESTS``."""
-        from django.conf import settings
-        from django.db import transaction
-        from django.http import HttpResponse
 
         def view(request: Any) -> Any:
             answer = self._answer_blocking(request.META, request.read(CALL_BYTES_MAX + 1))

@@ -4,6 +4,7 @@ import asyncio
 from contextlib import AbstractAsyncContextManager, nullcontext
 
 lazy from rich.console import Console
+lazy from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
 
 from ..app import in_background
 from ..output import Renderer
@@ -40,8 +41,6 @@ async def _as_lines(render: Renderer, summary: Summary, total: int | None, every
 
 
 async def _on_terminal(console: Console, summary: Summary, total: int | None) -> None:
-    from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
-
     columns = (BarColumn(), MofNCompleteColumn(), TimeElapsedColumn(), TextColumn("{task.description}", markup=False))
     with Progress(*columns, console=console, auto_refresh=False) as progress:
         bar = progress.add_task("", total=total)

@@ -5,7 +5,6 @@ connected and has it. A member that connects without a kind or field takes it aw
 so that it holds while that member is down.
 """
 
-from collections.abc import Sequence
 from typing import Any
 
 from msgspec.structs import replace
@@ -17,7 +16,7 @@ from ...base.logs import get_logger
 from ...raft.core.entry import Entry, Snapshot
 from ...raft.core.events import Role
 from ...raft.node.apply.verdicts import Admitted
-from ...raft.node.waiters.proposals import ProposalSink
+from ...raft.node.waiters.proposals import Unawaited
 from ...storage.directory.identity import DataDirectory
 from ..applying.features import common
 from .parts import Part, Shared
@@ -34,7 +33,7 @@ class ProgramGate(Part):
         super().__init__(shared)
         self._directory, self._sequencer = directory, sequencer
         self._program, self._peers = shared.staging.applier.program, shared.members.network.identities
-        self._raising, self._recorder = _Raising(), Recorder(shared.loop, shared.lookahead)
+        self._raising, self._recorder = Unawaited(), Recorder(shared.loop, shared.lookahead)
         self._look_at = 0
         self._lacking: tuple[object, int, frozenset[str]] = (None, -1, frozenset())
         """A cache: the record, the count of handshakes, and the features that cannot be used with those."""
@@ -224,21 +223,3 @@ class ProgramGate(Part):
         if self._staging.version > self.version:
             self._directory.record_machine_version(self._staging.version)
             _LOG.info("machine_version_raised", machine_version=self.version)
-
-
-class _Raising(ProposalSink):
-    """However the proposal ends, the leader looks again. A second entry for the same version changes nothing."""
-
-    pending = False
-
-    def refused(self, keys: Sequence[Any], code: str, leader: str) -> None:
-        self.pending = False
-
-    def applied(self, keys: Sequence[Any], entries: Sequence[Entry], results: Sequence[Any]) -> None:
-        self.pending = False
-
-    def lost(self, keys: Sequence[Any]) -> None:
-        self.pending = False
-
-    def unknown(self, keys: Sequence[Any]) -> None:
-        self.pending = False

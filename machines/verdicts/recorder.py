@@ -3,16 +3,16 @@
 from collections.abc import Sequence
 from typing import Any
 
-from ...raft.core.entry import Entry, EntryKind
+from ...raft.core.entry import EntryKind
 from ...raft.core.events import Role
 from ...raft.node.apply.cluster import encode_change
 from ...raft.node.apply.verdicts import Verdict
 from ...raft.node.loop import RaftLoop
-from ...raft.node.waiters.proposals import ProposalSink
+from ...raft.node.waiters.proposals import Unawaited
 from .lookahead import Lookahead
 
 
-class Recorder(ProposalSink):
+class Recorder(Unawaited):
     """It does not wait for its entries to be applied, because the leader may itself be stalled."""
 
     def __init__(self, loop: RaftLoop, lookahead: Lookahead) -> None:
@@ -35,14 +35,5 @@ class Recorder(ProposalSink):
     def accepted(self, keys: Sequence[Any], first_index: int, term: int) -> None:
         self._is_proposing, self._last = False, (first_index + len(keys) - 1, term)
 
-    def refused(self, keys: Sequence[Any], code: str, leader: str) -> None:
+    def refused(self, keys: Sequence[Any], code: str = "", leader: str = "") -> None:
         self._is_proposing = False
-
-    def applied(self, keys: Sequence[Any], entries: Sequence[Entry], results: Sequence[Any]) -> None:
-        pass
-
-    def lost(self, keys: Sequence[Any]) -> None:
-        pass
-
-    def unknown(self, keys: Sequence[Any]) -> None:
-        pass

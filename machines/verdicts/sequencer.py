@@ -9,10 +9,10 @@ from operator import itemgetter
 from typing import Any
 
 from ...api.proposals.envelope import RECORDED_BYTES_MIN
-from ...raft.core.entry import Entry, EntryKind
+from ...raft.core.entry import EntryKind
 from ...raft.core.events import CompactLog, Role, RoleChange, TakeSnapshot
 from ...raft.node.apply.backlog import PIECE_ENTRIES
-from ...raft.node.waiters.proposals import ProposalSink
+from ...raft.node.waiters.proposals import ProposalSink, Unawaited
 from ..applying.trials import Trial, Tried
 from ..hosts.disk.host import ENTRY_NS_MIN
 from .checker import Checker
@@ -165,7 +165,7 @@ class Sequencer(Part):
 
 
 @dataclass
-class _End(ProposalSink):
+class _End(Unawaited):
     """Learns the index of a trial's last entry. It is proposed right after the trial, with no entries of its own."""
 
     index: int = 0
@@ -173,14 +173,5 @@ class _End(ProposalSink):
     def accepted(self, keys: Sequence[Any], first_index: int, term: int) -> None:
         self.index = first_index - 1
 
-    def refused(self, keys: Sequence[Any], code: str, leader: str) -> None:
+    def refused(self, keys: Sequence[Any], code: str = "", leader: str = "") -> None:
         self.index = 0
-
-    def applied(self, keys: Sequence[Any], entries: Sequence[Entry], results: Sequence[Any]) -> None:
-        pass
-
-    def lost(self, keys: Sequence[Any]) -> None:
-        pass
-
-    def unknown(self, keys: Sequence[Any]) -> None:
-        pass

@@ -7,6 +7,9 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from typing import Any
 
+lazy from asgiref.sync import SyncToAsync, ThreadSensitiveContext, sync_to_async
+lazy from django.db import connections
+
 from ...base.forks import PerProcess
 from ...base.tracing import continuing
 
@@ -86,9 +89,6 @@ async def with_django_thread(work: Awaitable[Any]) -> Any:
     """
     if not _uses_django():
         return await work
-    from asgiref.sync import ThreadSensitiveContext, sync_to_async
-    from django.db import connections
-
     scope: Any = ThreadSensitiveContext()
     await scope.__aenter__()
     abandoned = False
@@ -109,8 +109,6 @@ async def with_django_thread(work: Awaitable[Any]) -> Any:
 
 def _has_django_thread() -> bool:
     """The thread is started on demand, so a call that has not used the ORM has none. In doubt, it has one."""
-    from asgiref.sync import SyncToAsync
-
     try:
         return SyncToAsync.thread_sensitive_context.get() in SyncToAsync.context_to_thread_executor
     except AttributeError, LookupError, TypeError:  # asgiref does not document these names.

@@ -7,6 +7,11 @@ from collections.abc import Collection, Sequence
 from functools import cache
 from typing import Any
 
+lazy from redis.asyncio import ConnectionPool, SSLConnection
+lazy from redis.asyncio.retry import Retry
+lazy from redis.backoff import NoBackoff
+lazy from redis.exceptions import NoPermissionError, ResponseError
+
 from ...base.errors import ConfigurationError, Outcome, ResourceUnavailable
 from ...base.private_parts import require_parts
 from ..common.errors import library, unavailable
@@ -61,9 +66,6 @@ class RedisConnection:
 
     async def _make(self) -> Any:
         library(self._name, "redis", "redis")
-        from redis.asyncio.retry import Retry
-        from redis.backoff import NoBackoff
-
         try:
             pool = await pool_of(
                 self._url,
@@ -119,8 +121,6 @@ class RedisConnection:
         return {each[0].decode().upper(): each[1] for each in reply if isinstance(each, list)}
 
     async def _cannot_undo(self) -> str:
-        from redis.exceptions import NoPermissionError, ResponseError
-
         denied = []
         for words in self._undo_probes:
             try:
@@ -194,8 +194,6 @@ class RedisConnection:
             raise self._translate(error, "fails", outcome) from error
 
     async def evaluate(self, script: str, keys: list[str], words: list[Any]) -> Any:
-        from redis.exceptions import ResponseError
-
         try:
             return await self.act("EVALSHA", _sha1(script), len(keys), *keys, *words)
         except ResponseError:  # The server does not have the script, so nothing was executed.
@@ -226,8 +224,6 @@ class RedisConnection:
 
 async def pool_of(url: str, tls: ClientTls | None, **options: Any) -> Any:
     """The driver's pool for a Redis or Valkey URL. Raises ValueError, which may quote the URL."""
-    from redis.asyncio import ConnectionPool, SSLConnection
-
     pool = ConnectionPool.from_url(re.sub("^valkey(?=s?://)", "redis", url), **options)
     pool.connection_kwargs["decode_responses"] = False  # Records are binary. The URL would override an argument.
     if tls is not None and tls.configured:
@@ -260,8 +256,6 @@ def _is_replicated(info: dict[str, str]) -> bool:
 
 def _is_answer(error: BaseException) -> bool:
     """Whether this is an error reply from the server."""
-    from redis.exceptions import ResponseError
-
     return isinstance(error, ResponseError)
 
 

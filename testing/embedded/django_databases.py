@@ -10,6 +10,8 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
+lazy from django.db import connections
+
 from ...application.definitions import source_of
 from ...base.errors import ConfigurationError
 from ...resources.postgres.url import parse, with_defaults
@@ -24,8 +26,6 @@ def in_test_database(name: str, table: dict[str, Any], stack: ExitStack) -> dict
     apps = getattr(sys.modules.get("django.apps"), "apps", None)
     if apps is None or not apps.ready:
         return table
-    from django.db import connections
-
     # Django overwrites the names in its settings. Only our application has seen them before that.
     names = apps.get_app_config("fencepost").database_names if apps.is_installed("fencepost.django") else {}
     source = source_of(name, table).resolved(os.environ)

@@ -5,6 +5,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple
 
 import msgspec
+lazy from starlette.requests import Request
 lazy from starlette.types import ASGIApp, Receive, Scope, Send
 
 from ...base.errors import FencepostError
@@ -59,7 +60,6 @@ def _header_value(value: str) -> bytes:
 
 def buffered(handler: Callable[[HttpRequest], Awaitable[HttpAnswer]]) -> ASGIApp:
     """An application for an ``HttpPort`` that passes complete requests to ``handler``."""
-    from starlette.requests import Request  # Imported here, so that importing ``Worker`` does not load Starlette.
 
     async def app(scope: Scope, receive: Receive, send: Send) -> None:
         request, target = Request(scope, receive), scope[CONNECTION].url.decode()

@@ -29,6 +29,7 @@ from ...output import PARTLY_COMMITTED, Renderer
 from .bulk_options import FILE_OPTIONS, file_options, is_given
 from .command import filter_options, list_columns, query_of
 from .request_batch import RequestBatch
+lazy from ...bulk.cancel import ids_of_file
 
 _STATES = {
     "cancel": ("committed", "dispatched", "retry-wait"),
@@ -83,8 +84,6 @@ def cancel(session: Session, note: str, bulk: str | None, **selection: Any) -> N
     if bulk is not None:
         if not (resource and effect and (bulk == "-" or bulk.startswith("@"))) or selection["limit"]:
             raise click.UsageError("--bulk takes @FILE or -, needs --resource and --effect, and takes no --limit")
-        from ...bulk.cancel import ids_of_file  # Imported late, so that the other requests start quickly.
-
         options["lane_missing_is_chosen"] = is_given("lane_missing")
         among = ids_of_file(session, resource, effect, bulk, options)
     elif any(map(is_given, FILE_OPTIONS)):

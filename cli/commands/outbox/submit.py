@@ -26,6 +26,8 @@ from ...unknown_names import require_defined
 from ...waiting import explained
 from ..completers import effect_names, resource_names
 from .bulk_options import FILE_OPTIONS, cancel_command, file_options, is_given
+lazy from ...bulk.single import foresee
+lazy from ...bulk.submit import submit_bulk
 
 _BULK_ONLY = (*FILE_OPTIONS, "window", "resume_file", "stop_on_error", "allow_missing_fields", "results")
 
@@ -111,8 +113,6 @@ def submit(session: Session, resource: str, effect: str, payload: str, bulk: boo
     if bulk:
         if payload != "-" and not payload.startswith("@"):
             raise UsageProblem("--bulk reads a file: give @FILE, or - for stdin; nothing was sent")
-        from ...bulk.submit import submit_bulk  # Imported late, so that submitting a single command starts quickly.
-
         options["cancel_command"] = cancel_command(resource, effect, payload, options)
         return submit_bulk(session, resource, effect, payload, wait, options)
     if options["replace"] and options["operation_id"] is None:
@@ -145,8 +145,6 @@ async def _submit_one(session: Session, command: Command, wait: Wait, options: d
                 client, command.resource, command.effect, session.settings.timeout_s(CLIENT_TIMEOUT_S)
             )
         if options["replace"] or options["dry_run"]:
-            from ...bulk.single import foresee
-
             command = await foresee(session, client, command, options)
             if options["dry_run"]:
                 return

@@ -1,9 +1,8 @@
 """One OpenTelemetry span for each attempt of a command that has a trace context (docs/metadata.md)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
+
+lazy from opentelemetry.trace import Span, SpanKind, StatusCode, get_tracer
 
 from ....base.metadata import trace_context, without_trace
 from ....base.redaction import code_in, redacted
@@ -11,9 +10,6 @@ from ....base.token import FencingToken
 from ....base.tracing import parent_of, trace_of
 from ...resource import Attempt, AttemptOutcome, AttemptStatus, AttemptWithMetadata, Resource
 from .batch import checked
-
-if TYPE_CHECKING:
-    from opentelemetry.trace import Span
 
 
 async def execute_with_spans(
@@ -42,8 +38,6 @@ async def execute_with_spans(
 
 
 def _start(resource: str, token: FencingToken, attempt: Attempt, trace: dict[str, str]) -> Span:
-    from opentelemetry.trace import SpanKind, get_tracer
-
     attributes: dict[str, str | int] = {
         "fencepost.command.id": attempt.operation_id,
         "fencepost.resource": resource,
@@ -57,8 +51,6 @@ def _start(resource: str, token: FencingToken, attempt: Attempt, trace: dict[str
 
 
 def _end(span: Span, outcome: str, error: str | None) -> None:
-    from opentelemetry.trace import StatusCode
-
     span.set_attribute("fencepost.outcome", outcome)
     if error is not None:
         span.set_status(StatusCode.ERROR, error)

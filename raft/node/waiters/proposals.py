@@ -33,6 +33,21 @@ class ProposalSink(Protocol):
     def unknown(self, keys: Sequence[Any]) -> None: ...
 
 
+class Unawaited(ProposalSink):
+    """For a proposal whose result nobody needs, because its proposer looks at the state again however it ends."""
+
+    pending = False
+    """The proposer may set this, and it is cleared when the proposal has ended."""
+
+    def refused(self, keys: Sequence[Any], code: str = "", leader: str = "") -> None:
+        self.pending = False
+
+    lost = unknown = refused
+
+    def applied(self, keys: Sequence[Any], entries: Sequence[Entry], results: Sequence[Any]) -> None:
+        self.pending = False
+
+
 @dataclass(slots=True, eq=False)
 class _Batch:
     sink: ProposalSink

@@ -6,6 +6,8 @@ import ssl
 import time
 from collections import deque
 
+lazy from aiohappyeyeballs import start_connection
+
 from ....base.errors import ConfigurationError
 from ....base.sockets import handing_over
 from ..tls import ClientTls
@@ -163,8 +165,6 @@ class Pool:
         return None
 
     async def _connect(self) -> Connection:
-        from aiohappyeyeballs import start_connection
-
         first = self._proxy or self._server
         async with self._loading_tls:
             if time.monotonic() >= self._tls_expires:
