@@ -185,9 +185,7 @@ def force_recovery(
         origin += f"{RECOVERY_ORIGIN}{identity.node_id}/{identity.instance_id} at index {underway.entry.index}"
         raised = identity._replace(incarnation=underway.incarnation, voters=voters, origin=origin)
         write_identity(disk, root / IDENTITY, raised._replace(excluded="", released=False))
-        with disk_errors("finishing", root / RECOVERING):
-            disk.unlink(root / RECOVERING)
-            disk.sync_directory(root)
+        _finish(disk, root)
     _log.info("recovery_forced", path=os.fspath(root), node=identity.node_id, incarnation=underway.incarnation)
     return plan
 
@@ -220,3 +218,9 @@ def _append(directory: DataDirectory, entry: Entry) -> None:
         store.close()
         if failures:
             raise failures[0]
+
+
+def _finish(disk: Disk, root: Path) -> None:
+    with disk_errors("finishing", root / RECOVERING):
+        disk.unlink(root / RECOVERING)
+        disk.sync_directory(root)

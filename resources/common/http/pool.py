@@ -119,7 +119,7 @@ class Pool:
                 if self._failure is not failure:
                     # Another request failed to connect while this one waited. Fail now instead of waiting for a second
                     # connect timeout.
-                    raise NotSent(self._failure, self._failure.remedy if self._failure else "")
+                    raise NotSent(str(self._failure), self._failure.remedy if self._failure else "")
                 return await self._open()
             finally:
                 self._openers.release()
@@ -194,7 +194,7 @@ class Pool:
         request = Request("CONNECT", target, [("Host", target), *_login(proxy)], b"")
         reply = await connection.exchange(request.method, request.encoded(), self._connect_s, 0)
         if reply.status >= 300:
-            raise NotSent(f"it refuses the tunnel with HTTP {reply.status}", GIVE_CERTIFICATE)
+            raise NotSent(f"it refuses the tunnel with HTTP {reply.status}")
         if not connection.reusable or self._context is None:
             raise NotSent("it closed the tunnel")
         transport = await asyncio.get_running_loop().start_tls(
