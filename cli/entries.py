@@ -17,38 +17,7 @@ from ..base.token import token_json
 from ..base.values import json_or_text
 from ..leases.state import codec as coordination
 from ..machines.applying.marks import unpack
-from ..outbox.state.codec import (
-    Abandon,
-    Activation,
-    BeginCancel,
-    Cancel,
-    Command,
-    Definitions,
-    Discard,
-    Dismiss,
-    Dispatch,
-    Election,
-    EndCancel,
-    Enqueue,
-    Expiry,
-    Late,
-    Losses,
-    LostEnding,
-    Many,
-    OutboxEntry,
-    Outcome,
-    OutcomeRow,
-    Place,
-    Redo,
-    Redrive,
-    Replace,
-    Resolve,
-    Retention,
-    Retry,
-    Tick,
-    Uncertain,
-    decode,
-)
+from ..outbox.state import codec
 from ..outbox.state.transitions import AttemptVerdict, Ruling
 from ..raft.core.configuration import decode_configuration
 from ..raft.core.entry import Entry, EntryKind
@@ -62,33 +31,33 @@ IDS_SHOWN = 3
 """How many ids the summary of an entry about many commands shows."""
 KINDS = {int(kind): kind.name.lower().replace("_", "-") for kind in EntryKind}
 TYPES: dict[type, str] = {
-    Command: "command",
-    Dispatch: "dispatch",
-    Outcome: "outcome",
-    Activation: "activation",
-    Election: "election",
-    Cancel: "cancel",
-    Redrive: "redrive",
-    Resolve: "resolve",
-    Discard: "discard",
-    Expiry: "expiry",
-    Tick: "tick",
-    Retention: "retention",
-    Uncertain: "uncertain",
-    Definitions: "definitions",
-    Enqueue: "enqueue",
-    Retry: "retry",
-    Losses: "losses",
-    Abandon: "abandon",
-    Redo: "redo",
-    Place: "place",
-    Many: "many",
-    BeginCancel: "begin-cancel",
-    EndCancel: "end-cancel",
-    Replace: "replace",
-    Late: "late",
-    Dismiss: "dismiss-contradiction",
-    LostEnding: "lost-ending",
+    codec.Command: "command",
+    codec.Dispatch: "dispatch",
+    codec.Outcome: "outcome",
+    codec.Activation: "activation",
+    codec.Election: "election",
+    codec.Cancel: "cancel",
+    codec.Redrive: "redrive",
+    codec.Resolve: "resolve",
+    codec.Discard: "discard",
+    codec.Expiry: "expiry",
+    codec.Tick: "tick",
+    codec.Retention: "retention",
+    codec.Uncertain: "uncertain",
+    codec.Definitions: "definitions",
+    codec.Enqueue: "enqueue",
+    codec.Retry: "retry",
+    codec.Losses: "losses",
+    codec.Abandon: "abandon",
+    codec.Redo: "redo",
+    codec.Place: "place",
+    codec.Many: "many",
+    codec.BeginCancel: "begin-cancel",
+    codec.EndCancel: "end-cancel",
+    codec.Replace: "replace",
+    codec.Late: "late",
+    codec.Dismiss: "dismiss-contradiction",
+    codec.LostEnding: "lost-ending",
     coordination.Grant: "lease.grant",
     coordination.Revoke: "lease.revoke",
     coordination.Expire: "lease.expire",
@@ -119,7 +88,7 @@ def _content(entry: Entry) -> dict[str, Any]:
         if entry.kind == EntryKind.COORDINATION:
             return _lease(coordination.decode(entry))
         if entry.kind == EntryKind.OUTBOX:
-            return _outbox(decode(entry.data))
+            return _outbox(codec.decode(entry.data))
     except UnknownEntry as error:
         return {"type": "unknown", "unknown": error.message}
     if entry.kind == EntryKind.EMBEDDED:
@@ -180,46 +149,46 @@ def _lease(change: coordination.Change) -> dict[str, Any]:
     return {"type": _type_of(change), **body}
 
 
-def _outbox(record: OutboxEntry) -> dict[str, Any]:
-    if isinstance(record, Many):
+def _outbox(record: codec.OutboxEntry) -> dict[str, Any]:
+    if isinstance(record, codec.Many):
         request = {name: value for name, value in _outbox(record.request).items() if name != "id"}
         return {"type": _type_of(record), "request": request, "ids": record.ids}
-    if isinstance(record, Replace):
-        return _outbox(decode(record.submission)) | {"type": _type_of(record), "replaces": record.original_id}
+    if isinstance(record, codec.Replace):
+        return _outbox(codec.decode(record.submission)) | {"type": _type_of(record), "replaces": record.original_id}
     body = {"id" if name == "operation_id" else name: value for name, value in record._asdict().items()}
     if "token" in body:
         body["token"] = token_json(body["token"])
     match record:
-        case Command():
+        case codec.Command():
             body |= {"lane": record.lane or None, "payload": json_or_text(record.payload)}
             body = {name: value for name, value in body.items() if value or not name.endswith("_ns")}
             body |= {"metadata": dict(record.metadata)} if record.metadata else {}
-        case Place():
+        case codec.Place():
             body["enqueued"] = asdict(record.enqueued) | {"payload": json_or_text(record.enqueued.payload)}
-        case Dispatch():
+        case codec.Dispatch():
             body["attempts"] = [row._asdict() for row in body.pop("rows")]
-        case Outcome():
+        case codec.Outcome():
             body["attempts"] = [_outcome(row) for row in body.pop("rows")]
-        case Late():
+        case codec.Late():
             body["attempts"] = [
                 {"id": name, "position": position, "attempt": attempt, "result": json_or_text(result)}
                 for name, position, attempt, result in body.pop("rows")
             ]
-        case LostEnding():
+        case codec.LostEnding():
             body["digest"] = record.digest.hex()
-        case Election():
+        case codec.Election():
             body["stages"] = [stage._asdict() for stage in record.stages]
-        case Definitions():
+        case codec.Definitions():
             rows = [*body["on_end"], *body["in_lane"]]
             body["in_lane"] = [f"{resource}.{effect}" for resource, effect, _ in record.in_lane]
             body["on_end"] = {f"{resource}.{effect}": each._asdict() for resource, effect, each in rows}
-        case Resolve():
+        case codec.Resolve():
             finding, result = _name(Ruling, record.finding), json_or_text(record.result)
             body |= {"finding": finding, "attempt": record.attempt or None, "result": result}
     return {"type": _type_of(record), **body}
 
 
-def _outcome(row: OutcomeRow) -> dict[str, Any]:
+def _outcome(row: codec.OutcomeRow) -> dict[str, Any]:
     return {
         "index": row.index,
         "attempt": row.attempt,
@@ -300,7 +269,7 @@ def summary(row: Mapping[str, Any]) -> str:
         case "tick":
             return "tick: advances cluster time"
         case "retention":
-            window_ns = Retention(content["window_ns"]).age_limit_ns
+            window_ns = codec.Retention(content["window_ns"]).age_limit_ns
             return f"retention: {retention_text(window_ns, content['ended_max'], content['reuse_after_ns'])}"
         case "configuration":
             rest = [f", {key} {' '.join(content[key])}" for key in ("outgoing", "learners", "retired") if content[key]]

@@ -1,7 +1,5 @@
 """Downloads a backup from a node, for ``snapshot save``, ``Client.backup`` and ``Node.backup``."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import time
@@ -10,7 +8,8 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
+lazy from importlib import metadata
 
 from ..api.log import BeginSnapshot, Capture, EndSnapshot, NextPart
 from ..api.method import Request, to_wire
@@ -19,11 +18,8 @@ from ..raft.core.configuration import decode_configuration
 from ..raft.core.entry import Snapshot
 from .calls import RetryingCall
 from .engine import Engine
-
-if TYPE_CHECKING:
-    from ..storage.backup.files import BackupFile, BackupLabel
-    from ..storage.backup.paths import Target
-
+lazy from ..storage.backup.files import BackupFile, BackupLabel
+lazy from ..storage.backup.paths import BackupWriter, Target
 
 TRIES = 3
 """How often a request is tried if the node is busy, or if a part of the backup does not arrive."""
@@ -59,10 +55,6 @@ def backup_of(file: BackupFile) -> Backup:
 
 
 def new_label(cluster_id: str, incarnation: int, node_id: str, snapshot: Snapshot) -> BackupLabel:
-    from importlib import metadata
-
-    from ..storage.backup.files import BackupLabel
-
     return BackupLabel(cluster_id, incarnation, node_id, metadata.version("fencepost"), time.time_ns(), snapshot)
 
 
@@ -102,8 +94,6 @@ async def _leader_address(engine: Engine, timeout_s: float) -> str:
 
 
 async def save_from_node(ask: Ask, target: Target, overwrite: bool) -> Backup:
-    from ..storage.backup.paths import BackupWriter  # Most clients never need the storage package.
-
     # One thread does all the writing, so after a cancellation the cleanup waits for the write in progress.
     thread = ThreadPoolExecutor(1, "fencepost-backup")
     write = partial(asyncio.get_running_loop().run_in_executor, thread)

@@ -45,8 +45,7 @@ class SingleCall(PendingCall, ProposalSink):
 
     def __init__(self, loop: RaftLoop, request: CommandRequest, reply: Reply[Decision], word: str) -> None:
         self._loop = loop
-        self._unknown = partial(unknown_whether, request.id, word)
-        super().__init__(loop, reply, request.limit_s, self._unknown)
+        super().__init__(loop, reply, request.limit_s, partial(unknown_whether, request.id, word))
 
     def propose(self, command: CommandRecord, entry: OutboxEntry, decide: Decide) -> None:
         data = encode(entry, self._loop.feature_level())
@@ -58,11 +57,10 @@ class SingleCall(PendingCall, ProposalSink):
     def refused(self, keys: Sequence[Decide], code: str = "", leader: str = "") -> None:
         self.fail(deposed())
 
-    def lost(self, keys: Sequence[Decide]) -> None:
-        self.fail(deposed())
+    lost = refused
 
     def unknown(self, keys: Sequence[Decide]) -> None:
-        self.fail(self._unknown())
+        self.give_up()
 
 
 def deposed() -> NotLeader:

@@ -188,8 +188,7 @@ class JointCall(ProposalSink):
     def refused(self, keys: Sequence[list[_Part]], code: str = "", leader: str = "") -> None:
         self._fail(keys, lambda _: deposed())
 
-    def lost(self, keys: Sequence[list[_Part]]) -> None:
-        self._fail(keys, lambda _: deposed())
+    lost = refused
 
     def unknown(self, keys: Sequence[list[_Part]]) -> None:
         self._fail(keys, lambda part: unknown_whether(part.id, self._word))

@@ -1,11 +1,13 @@
 """Sets a new cluster's feature level, and raises it to the floor or on request."""
 
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 import msgspec
 
-from ...base.errors import LeadershipLost, OutcomeUnknown
+from ...base.errors import LeadershipLost
 from ...base.logs import get_logger
 from ...base.replies import Reply
 from ...raft.core.entry import Entry, EntryKind, Snapshot
@@ -76,8 +78,9 @@ class FeatureLevels(LoopObserver):
 
     def propose(self, data: bytes, timeout_s: float, reply: Reply[Any], answer: Callable[[bool], Any]) -> None:
         """Propose a ``CLUSTER`` entry for a call, and reply with ``answer(result)``, which may raise."""
-        call = PendingCall(self._loop, reply, timeout_s, _unknown)
-        sink = call.contained_sink(_Sink(call, answer, self._leader_address))
+        overdue = partial(unknown, "the change was committed", "run the command again")
+        call = PendingCall(self._loop, reply, timeout_s, overdue)
+        sink = call.contained_sink(ChangeCall(call, answer, self._leader_address))
         self._loop.propose_internal(EntryKind.CLUSTER, (data,), sink, (None,))
 
     def after_followers(self, reply: Reply[Any]) -> Reply[Any]:
@@ -159,24 +162,22 @@ class FeatureLevels(LoopObserver):
         self._follow()
 
 
-def _unknown() -> OutcomeUnknown:
-    return unknown("the change was committed", "run the command again")
+@dataclass
+class ChangeCall(ProposalSink):
+    """Ends an admin call when its ``CLUSTER`` entry does."""
 
-
-class _Sink(ProposalSink):
-    def __init__(self, call: PendingCall, answer: Callable[[bool], Any], leader_address: Callable[[str], str]) -> None:
-        self._call = call
-        self._answer = answer
-        self._leader_address = leader_address
+    call: PendingCall
+    answer: Callable[[bool], Any]
+    leader_address: Callable[[str], str]
 
     def refused(self, keys: Sequence[Any], code: str, leader: str) -> None:
-        self._call.fail(refused_as(Refused(code, leader, ""), self._leader_address, "run the command again"))
+        self.call.fail(refused_as(Refused(code, leader, ""), self.leader_address, "run the command again"))
 
     def applied(self, keys: Sequence[Any], entries: Sequence[Entry], results: Sequence[Any]) -> None:
-        self._call.answer(self._answer(results[0]))
+        self.call.answer(self.answer(results[0]))
 
     def lost(self, keys: Sequence[Any]) -> None:
-        self._call.fail(LeadershipLost("the leader changed; nothing was changed", next_step="run the command again"))
+        self.call.fail(LeadershipLost("the leader changed; nothing was changed", next_step="run the command again"))
 
     def unknown(self, keys: Sequence[Any]) -> None:
-        self._call.fail(_unknown())
+        self.call.give_up()

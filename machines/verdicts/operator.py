@@ -7,6 +7,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from ...api.handlers.levels import ChangeCall
 from ...api.machine import (
     AbandonedEntry,
     AdmittedProgram,
@@ -24,19 +25,17 @@ from ...api.machine import (
     VersionAllowed,
 )
 from ...api.method import serves
-from ...base.errors import FencepostError, LeadershipLost, NotFound, NotLeader, WrongState
+from ...base.errors import FencepostError, NotFound, NotLeader, WrongState
 from ...base.replies import Reply
 from ...base.units import SECOND
 from ...outbox.health.machine import after_split
 from ...outbox.health.node_facts import NodeFacts
-from ...raft.core.entry import Entry, EntryKind
-from ...raft.core.events import Refused
+from ...raft.core.entry import EntryKind
 from ...raft.core.level import UpgradeRefused
 from ...raft.node.apply.cluster import encode_change
 from ...raft.node.apply.verdicts import Abandoned, AllowVersion, Dismiss, Keep, Shrink, Split, Verdict
-from ...raft.node.calls import PendingCall, refused_as, require_leader, unknown
+from ...raft.node.calls import PendingCall, require_leader, unknown
 from ...raft.node.loop import RaftLoop
-from ...raft.node.waiters.proposals import ProposalSink
 from .decide import is_majority
 from .drift import described, differing_tables, latest_hashes
 from .gate import HELD
@@ -248,7 +247,7 @@ class MachineCalls:
         """Reply with ``body`` once the records, if there are any, are committed."""
         if not records:
             return call.answer(body)
-        sink = call.contained_sink(_OnCommit(self.loop, verdicts.lookahead, call, body, self.leader_address))
+        sink = call.contained_sink(_OnCommit(call, lambda _: body, self.leader_address, self.loop, verdicts.lookahead))
         return self.loop.propose_internal(EntryKind.CLUSTER, list(map(encode_change, records)), sink, records)
 
 
@@ -273,31 +272,16 @@ def _unknown() -> FencepostError:
 
 
 @dataclass
-class _OnCommit(ProposalSink):
+class _OnCommit(ChangeCall):
     """Waits for a record to commit by watching the lookahead, because a stalled node never applies the record."""
 
     loop: RaftLoop
     lookahead: Lookahead
-    call: PendingCall
-    body: Any
-    leader_address: Callable[[str], str]
 
     def accepted(self, keys: Sequence[Any], first_index: int, term: int) -> None:
         if self.lookahead.read_index < first_index:
             self.call.later(_POLL_S, lambda: self.accepted(keys, first_index, term))
         elif self.loop.leads_in(term) or self.loop.raft.log.term_at(first_index) == term:
-            self.call.answer(self.body)
+            self.call.answer(self.answer(True))
         else:
             self.unknown(keys)
-
-    def refused(self, keys: Sequence[Any], code: str, leader: str) -> None:
-        self.call.fail(refused_as(Refused(code, leader, ""), self.leader_address, "run the command again"))
-
-    def applied(self, keys: Sequence[Any], entries: Sequence[Entry], results: Sequence[Any]) -> None:
-        self.call.answer(self.body)
-
-    def lost(self, keys: Sequence[Any]) -> None:
-        self.call.fail(LeadershipLost("the leader changed; nothing was changed", next_step="run the command again"))
-
-    def unknown(self, keys: Sequence[Any]) -> None:
-        self.call.fail(_unknown())

@@ -6,7 +6,7 @@ A leader proposes these entries before any claim, expiry or cancellation of its 
 from collections import Counter, defaultdict
 from collections.abc import Callable
 from functools import partial
-from itertools import chain, groupby, pairwise
+from itertools import batched, chain, groupby, pairwise
 from operator import attrgetter
 
 from ...base.logs import get_logger
@@ -207,8 +207,7 @@ class UnrecordedAttempts:
         """
         for command in commands if in_doubt else ():
             self._stopping(command)
-        for first in range(0, len(commands), MARKED_AT_ONCE):
-            part = commands[first : first + MARKED_AT_ONCE]
+        for part in map(list, batched(commands, MARKED_AT_ONCE, strict=False)):
             propose(self._context.node_loop, self._entry(part, in_doubt), applied=partial(self._released, part))
 
     def _entry(self, commands: list[CommandRecord], in_doubt: bool) -> Uncertain:

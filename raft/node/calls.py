@@ -54,8 +54,8 @@ class PendingCall:
         """``overdue()`` makes the error for a call that times out."""
         self.ended = False
         self._timers = loop.event_loop
-        self._reply = reply
-        self._deadline = self._timers.call_later(timeout_s, self.contained(lambda: self.fail(overdue())))
+        self._reply, self._overdue = reply, overdue
+        self._deadline = self._timers.call_later(timeout_s, self.contained(self.give_up))
         self._pause: asyncio.TimerHandle | None = None
 
     def answer(self, body: Any) -> None:
@@ -63,6 +63,10 @@ class PendingCall:
 
     def fail(self, error: FencepostError) -> None:
         self._end(None, error)
+
+    def give_up(self) -> None:
+        """End the call as its deadline would."""
+        self.fail(self._overdue())
 
     def contained[**P](self, step: Callable[P, None]) -> Callable[P, None]:
         return contained(self._end, step)

@@ -7,6 +7,8 @@ import socket
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 
+lazy import asyncpg
+
 from ..common.tls import TlsFiles
 from .errors import sqlstate
 from .tls import transports
@@ -57,8 +59,6 @@ class Connector:
         ``check`` decides whether a host is suitable, as ``target_session_attrs`` does in libpq. It is called with the
         connection and the URL's parameters. Raises :class:`~.url.UnusableUrl` or :class:`NoHost`.
         """
-        import asyncpg
-
         parameters = with_defaults(parse(self._url))
         options: dict[str, Any] = {name: parameters[name] for name in _PASSED_ON if name in parameters}
         options |= {
@@ -95,8 +95,6 @@ class Connector:
         raise NoHost(failures)
 
     async def _connect_to(self, host: Host, parameters: Mapping[str, str], options: Mapping[str, Any]) -> Any:
-        import asyncpg
-
         timeout_s = max(int(parameters.get("connect_timeout", 0)), 0) or self._timeout_s
         errors: list[Exception] = []
         for ssl in await asyncio.to_thread(transports, parameters, self._tls, host.name):

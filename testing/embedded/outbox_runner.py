@@ -11,6 +11,8 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Any, Self
 
+lazy import time_machine
+
 from ...api.commands import CommandSummary
 from ...application.definitions import source_of
 from ...application.outbox import Outbox
@@ -128,8 +130,6 @@ class OutboxRunner:
         return drain
 
     def _move_to(self, time_ns: int) -> None:
-        import time_machine
-
         if time_ns > time.time_ns():
             self._travel.close()
             self._travel.enter_context(time_machine.travel(time_ns / 1e9 + 0.001))
