@@ -78,6 +78,10 @@ class AdminClient:
             except NoEndpoint:  # Like a submission, wait for a cluster that is restarting.
                 if deadline - now() < 3 * _POLL_MAX_S:
                     raise
+            except NoLeader:  # The time can also end during a try at an endpoint that is down.
+                if not engine.endpoints.any_up:
+                    raise no_endpoint("in time", engine.endpoints, consequence="") from None
+                raise
             await asyncio.sleep(_POLL_MAX_S)
 
     async def get(

@@ -22,6 +22,7 @@ def spans(monkeypatch):
     """Record spans by replacing the function that returns tracers. OpenTelemetry's provider can be set only once."""
     exporter, provider = InMemorySpanExporter(), TracerProvider(shutdown_on_exit=False)
     provider.add_span_processor(SimpleSpanProcessor(exporter))
+    monkeypatch.setattr("fencepost.outbox.dispatch.calls.spans.get_tracer", provider.get_tracer)
     monkeypatch.setattr(trace, "get_tracer", provider.get_tracer)
     return exporter.get_finished_spans
 

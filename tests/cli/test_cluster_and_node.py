@@ -6,7 +6,6 @@ from pathlib import Path
 
 import pytest
 
-import fencepost.server.process.dedicated
 from fencepost.base.errors import DirectoryEmpty, StorageFull
 from fencepost.client.settings import resolve
 from fencepost.server.config.file import load
@@ -27,7 +26,7 @@ def test_node_start_runs_the_node_and_takes_its_exit_code(tmp_path: Path, monkey
             raise StorageFull("no room")
         return 8
 
-    monkeypatch.setattr(fencepost.server.process.dedicated, "run_node", run_node)
+    monkeypatch.setattr("fencepost.cli.commands.processes.node.run_node", run_node)
     config = ("node", "start", "--config", f"{tmp_path}/n1.toml")
     assert run(*config, "--set", "raft.heartbeat=20ms").exit_code == 8
     assert started[0].raft.heartbeat_ns == 20_000_000

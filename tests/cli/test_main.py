@@ -13,8 +13,7 @@ from typing import Any
 import click
 import pytest
 
-import fencepost.server.process.dedicated
-import fencepost.server.proxy.serving
+import fencepost
 from fencepost import Command
 from fencepost.base.errors import FencepostError
 from fencepost.cli.app import FencepostCommand, FencepostGroup
@@ -211,18 +210,18 @@ def test_help_opens_with_two_examples_that_work(
         started.append(settings)
         return 0
 
-    monkeypatch.setattr(fencepost.server.process.dedicated, "run_node", run_node)
-    monkeypatch.setattr(fencepost.server.proxy.serving, "run_proxy", run_proxy)
+    monkeypatch.setattr("fencepost.cli.commands.processes.node.run_node", run_node)
+    monkeypatch.setattr("fencepost.cli.commands.processes.proxy.run_proxy", run_proxy)
     if path == ("worker",):
-        monkeypatch.setattr("fencepost.application.worker.serving.load_outbox", lambda target: target)
+        monkeypatch.setattr("fencepost.cli.commands.processes.worker.load_outbox", lambda target: target)
         monkeypatch.setattr(
-            "fencepost.application.worker.serving.run_worker", lambda outbox, *_, **__: run_node(outbox)
+            "fencepost.cli.commands.processes.worker.run_worker", lambda outbox, *_, **__: run_node(outbox)
         )
     if path == ("definitions",):
         outbox = fencepost.Outbox()
         outbox.handlers("shop", guarantee="keyed")
         outbox.effect("charge", resource="shop", payload=dict)(lambda context, order: None)
-        monkeypatch.setattr("fencepost.application.worker.serving.load_outbox", lambda target, **_: outbox)
+        monkeypatch.setattr("fencepost.cli.commands.processes.definitions.load_outbox", lambda target, **_: outbox)
     examples = examples_of(path)
     assert len(examples) == 2
     for number, example in enumerate(examples):

@@ -1,6 +1,7 @@
 """Admin calls to nodes, and ``submit_many``."""
 
 import asyncio
+import socket
 from collections.abc import AsyncIterator, Iterator
 from typing import Any
 
@@ -277,3 +278,10 @@ async def test_leaving_early_cancels_pending_commands() -> None:
 async def test_submit_many_yields_nothing_for_an_empty_iterable() -> None:
     async with client_of(unused_address()) as client:
         assert [x async for x in client.submit_many([])] == []
+
+
+async def test_identity_that_times_out_before_any_endpoint_has_answered_blames_no_leader():
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        async with Client([f"127.0.0.1:{silent.getsockname()[1]}"]) as client:
+            with pytest.raises(NoEndpoint):
+                await client.identity(timeout_s=0.01)
