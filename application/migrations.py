@@ -14,11 +14,6 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
-lazy from alembic import util
-lazy from alembic.autogenerate import comparators, renderers
-lazy from alembic.operations import MigrateOperation
-lazy from sqlalchemy import DDL, event, inspect
-
 from ..base.errors import ConfigurationError
 from ..base.foreign import is_instance
 from ..base.private_parts import require_parts
@@ -51,6 +46,8 @@ def add_tables(target: object, *, version: int = 1) -> None:
     version is 4. With version 1, ``alembic check`` accepts tables of any origin.
     ``drop_all`` drops the source's tables. Raises :class:`ConfigurationError`.
     """
+    from sqlalchemy import DDL, event, inspect
+
     if version > VERSION:
         raise ConfigurationError(
             "this version of the tables needs a newer fencepost",
@@ -109,6 +106,8 @@ def statements(dialect: str, columns: Callable[[str], Collection[str]] | None) -
 
 
 def _columns(connection: Any, table: str) -> list[str]:
+    from sqlalchemy import inspect
+
     if not inspect(connection).has_table(table):
         return []
     with connection.exec_driver_sql(f"SELECT * FROM {table} LIMIT 0") as result:  # Reflection warns of the type xid8.
@@ -138,6 +137,10 @@ def _writes_revision(options: Mapping[str, Any]) -> bool:
 
 @cache
 def _extend_alembic() -> None:
+    from alembic import util
+    from alembic.autogenerate import comparators, renderers
+    from alembic.operations import MigrateOperation
+
     if not hasattr(util, "DispatchPriority"):
         raise ConfigurationError("add_tables needs Alembic 1.18 or newer", next_step="pip install --upgrade alembic")
 

@@ -1,25 +1,27 @@
 """The functions that an application calls. They can be imported without SQLAlchemy."""
 
+from __future__ import annotations
+
 import inspect
 import os
 import sqlite3
 from collections.abc import Callable
 from functools import partial, update_wrapper
 from importlib.util import find_spec
-from typing import Any, Concatenate, Protocol, overload
-
-lazy from alembic.config import Config
-lazy from sqlalchemy import MetaData
-lazy from sqlalchemy.orm import Session, sessionmaker
+from typing import TYPE_CHECKING, Any, Concatenate, Protocol, overload
 
 from ....base.errors import ConfigurationError
 from ....base.signatures import signature_of
 from ...machine_codecs import _function_of
 from ...protocols import ApplyContext
-lazy from . import sessions
-lazy from .dialect import creating
-lazy from .revisions import Removed, Upgrade
-lazy from .sessions import Maker
+
+if TYPE_CHECKING:
+    from alembic.config import Config
+    from sqlalchemy import MetaData
+    from sqlalchemy.orm import Session, sessionmaker
+
+    from .sessions import Maker
+
 
 type _Lending[**P, R] = Callable[Concatenate[sqlite3.Connection, P], R]
 
@@ -46,11 +48,15 @@ def with_session(function: Callable[..., Any]) -> Callable[..., Any]:
     With ``apply_on="all"``, the first use of a column default that Python computes logs a warning.
     """
     _require_sqlalchemy()
+    from . import sessions
+
     make = sessions.maker_of(function)
     return _lending(sessions.PLAIN, function) if make is None else partial(_lending, make)
 
 
 def _lending[**P, R](make: Maker, function: Callable[Concatenate[Any, P], R]) -> _Lending[P, R]:
+    from . import sessions
+
     if inspect.iscoroutinefunction(function) or inspect.isgeneratorfunction(function):
         raise ConfigurationError(f"{function.__name__} is async or a generator", next_step="pass a plain function")
 
@@ -69,6 +75,8 @@ def schema_sql(metadata: MetaData) -> str:
     Save it before the first release. The schema must never change, and this text does with the models or SQLAlchemy.
     """
     _require_sqlalchemy()
+    from .dialect import creating
+
     return creating(metadata)
 
 
@@ -86,6 +94,8 @@ def alembic_upgrade(
     """
     if find_spec("alembic") is None:
         raise ConfigurationError("Alembic is not installed", next_step="pip install alembic")
+    from .revisions import Removed, Upgrade
+
     return Removed(revision) if removed else Upgrade(scripts, revision, options)
 
 
