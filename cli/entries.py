@@ -1,9 +1,10 @@
 """Decodes log entries for display."""
 
+import re
 from collections.abc import Mapping
 from contextlib import suppress
 from enum import IntEnum
-from typing import Any
+from typing import Any, get_args
 
 from msgspec import DecodeError, Struct, msgpack, to_builtins
 from msgspec.structs import asdict
@@ -31,40 +32,12 @@ IDS_SHOWN = 3
 """How many ids the summary of an entry about many commands shows."""
 KINDS = {int(kind): kind.name.lower().replace("_", "-") for kind in EntryKind}
 TYPES: dict[type, str] = {
-    codec.Command: "command",
-    codec.Dispatch: "dispatch",
-    codec.Outcome: "outcome",
-    codec.Activation: "activation",
-    codec.Election: "election",
-    codec.Cancel: "cancel",
-    codec.Redrive: "redrive",
-    codec.Resolve: "resolve",
-    codec.Discard: "discard",
-    codec.Expiry: "expiry",
-    codec.Tick: "tick",
-    codec.Retention: "retention",
-    codec.Uncertain: "uncertain",
-    codec.Definitions: "definitions",
-    codec.Enqueue: "enqueue",
-    codec.Retry: "retry",
-    codec.Losses: "losses",
-    codec.Abandon: "abandon",
-    codec.Redo: "redo",
-    codec.Place: "place",
-    codec.Many: "many",
-    codec.BeginCancel: "begin-cancel",
-    codec.EndCancel: "end-cancel",
-    codec.Replace: "replace",
-    codec.Late: "late",
+    **{kind: re.sub(r"\B(?=[A-Z])", "-", kind.__name__).lower() for kind in get_args(codec.OutboxEntry)},
+    **{kind: f"lease.{kind.__name__.lower()}" for kind in coordination.Change.__subclasses__()},
     codec.Dismiss: "dismiss-contradiction",
-    codec.LostEnding: "lost-ending",
-    coordination.Grant: "lease.grant",
-    coordination.Revoke: "lease.revoke",
-    coordination.Expire: "lease.expire",
-    coordination.Resign: "lease.resign",
-    coordination.Checkpoint: "lease.checkpoint",
 }
-"""The ``type`` in the output, for each class of record and its subclasses. Scripts rely on these names."""
+"""The ``type`` in the output, for each class of record and its subclasses. Scripts rely on these names, so a class
+that is renamed needs a row here."""
 
 
 def entry_json(entry: Entry) -> dict[str, Any]:

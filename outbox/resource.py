@@ -170,9 +170,7 @@ class _WithCauses(AttemptOutcome):
 
 
 class FinalRejection(_WithCauses):
-    @property
-    def final(self) -> bool:
-        return True
+    final = True
 
 
 class CallLost(ResourceUnavailable):

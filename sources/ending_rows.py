@@ -12,7 +12,6 @@ import msgspec
 from msgspec.structs import replace
 
 from ..outbox.state.causes import Causes
-from ..outbox.state.codec import OMITTED_RESULT
 from ..outbox.state.command_state import CommandState
 from ..outbox.state.phrases import stated_or_in
 from ..outbox.state.record import TERMINAL, CommandRecord
@@ -60,10 +59,6 @@ class KeptEnding(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     @property
     def causes(self) -> Causes:
         return stated_or_in(self.stated, self.error, self.id)
-
-    @property
-    def lacks_content(self) -> bool:
-        return self.withheld or self.result == OMITTED_RESULT
 
     @property
     def order(self) -> tuple[int, int, int]:

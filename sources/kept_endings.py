@@ -73,7 +73,8 @@ class KeptEndings:
                 self._displaced[key] = older
         else:
             self._renamed.note(older, newer)
-            if newer.lacks_content and not older.lacks_content and newer.state is older.state:
+            # Another source may have the content that this one lacks.
+            if (newer.withheld or newer.result == OMITTED_RESULT) and not older.withheld and newer.state is older.state:
                 return replace(newer, result=older.result, error=older.error, withheld=False)
         return newer
 

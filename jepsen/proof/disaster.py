@@ -1,14 +1,12 @@
 """The loss of a whole cluster, and the two ways to continue: from a backup, or by force from one node's disk."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
-from ...raft.core.configuration import decode_configuration
+from ...raft.core.configuration import Configuration, decode_configuration
 from ...raft.core.entry import Snapshot
 from ...storage.backup.files import BackupDraft, BackupFile, BackupLabel
 from ...storage.backup.forced_recovery import RecoveryPlan, force_recovery, recovered_configuration
@@ -16,11 +14,8 @@ from ...storage.backup.restore import restore_directory, restored_configuration
 from ...testing.virtual.files.disk import SimDisk
 from ..invariants.reference import Replay
 from ..sim.node import DATA_DIRECTORY, peer_address
-
-if TYPE_CHECKING:
-    from ...raft.core.configuration import Configuration
-    from ..sim.world import World
-    from .stage import Stage
+lazy from ..sim.world import World
+lazy from .stage import Stage
 
 BACKUP = Path("/backup")
 

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from typing import Any, Protocol
 
 from ...raft.core.entry import Entry, EntryKind
+from ...raft.node.waiters.proposals import ProposalSink
 from ..state.codec import OutboxEntry, encode
 
 
@@ -67,14 +68,9 @@ def propose(
 
 
 @dataclass(slots=True)
-class CallbackSink:
-    """Implements ``raft.node.waiters.proposals.ProposalSink``."""
-
+class CallbackSink(ProposalSink):
     on_applied: Callable[[], None]
     on_failed: Callable[[], None]
-
-    def accepted(self, keys: Sequence[bool], first_index: int, term: int) -> None:
-        pass
 
     def applied(self, keys: Sequence[bool], entries: Sequence[Entry], results: Sequence[Any]) -> None:
         if any(keys):

@@ -1,13 +1,17 @@
 """A source keeps the results and errors of its own commands only, and no text steers what a restore makes of them."""
 
 import pytest
+from msgspec.structs import replace
 
 from fencepost.outbox.requests import Wait
 from fencepost.outbox.state.causes import Cause
 from fencepost.outbox.state.codec import OMITTED_RESULT
+from fencepost.outbox.state.command_state import CommandState
+from fencepost.outbox.state.machine import OutboxMachine
 from fencepost.raft.core.level import FLOOR_LEVEL, SUPPORTED_LEVEL
 from fencepost.resources.common.outcomes import failed
-from fencepost.sources.ending_rows import decode
+from fencepost.sources.ending_rows import KeptEnding, decode
+from fencepost.sources.kept_endings import KeptEndings
 
 from ..outbox.state.worded_walk import PHRASES
 from .reporting import Shop
@@ -106,3 +110,20 @@ def test_no_error_of_a_follow_up_changes_what_becomes_of_it_before_or_after_a_re
             assert waiting == [("failed", ())] * len(PHRASES)
             assert shop.states("report") == ["succeeded"] * len(PHRASES)
             shop.restore(saved)
+
+
+@pytest.mark.parametrize("order", [1, -1], ids=["own first", "own last"])
+@pytest.mark.parametrize("later_ns", [0, 5])
+@pytest.mark.parametrize("is_plain", [False, True])
+def test_ending_has_the_content_that_any_source_has_kept(order, later_ns, is_plain):
+    if is_plain:
+        own = KeptEnding("a", b"digest", 1, 10, 0, CommandState.SUCCEEDED, result=b"7")
+        other = replace(own, result=OMITTED_RESULT)
+    else:
+        own = KeptEnding("a", b"digest", 1, 10, 3, CommandState.FAILED, error="declined")
+        other = replace(own, error="not kept", withheld=True)
+    endings = KeptEndings(OutboxMachine(), lambda name: 0)
+    endings.wanted.add("a")
+    endings.add([own, replace(other, time_ns=10 + later_ns)][::order])
+    found = endings.find("a", b"digest")
+    assert (found.result, found.error) == (own.result, own.error)
