@@ -1,4 +1,4 @@
-"""Parses the payloads and times of submissions."""
+"""Parses the payloads and times of submissions, and checks their names."""
 
 import re
 import time
@@ -67,3 +67,10 @@ def past_time(ctx: click.Context, param: click.Parameter, text: str | None) -> i
     """Parse ``--since`` or ``--until``. A duration without a sign counts back from now."""
     is_duration = text is not None and re.fullmatch(r"\s*([\d.]+\s*[a-y]+\s*)+", text)
     return None if ctx.resilient_parsing else time_option(param.opts[0], f"-{text}" if is_duration else text)
+
+
+def outer_space_warning(what: str, name: str) -> str:
+    """Empty unless the id or lane has a space at either end, which nobody sees. Any Unicode space counts."""
+    if name == name.strip():
+        return ""
+    return f"the {what} {name!r} begins or ends with a space, so it is another {what} than {name.strip()!r}"

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from ..base.token import FencingToken
 from ..outbox.state.causes import Cause, without
 from ..outbox.state.codec import (
+    OMITTED_RESULT,
     Abandon,
     Cancel,
     Discard,
@@ -29,7 +30,7 @@ from ..outbox.state.phrases import DISMISSED, KEPT_SUCCESS
 from ..outbox.state.record import AT_REST, FINAL, CommandRecord
 from ..outbox.state.revival import may_be_revived
 from ..outbox.state.transitions import AttemptVerdict, Ruling
-from .ending_rows import KeptEnding
+from .ending_rows import WITHHELD, KeptEnding
 from .renamed_follow_ups import note_predecessors
 from .rows import Reason
 
@@ -57,7 +58,8 @@ def success(ending: KeptEnding, command: CommandRecord) -> Outcome:
     The token's incarnation is the one in which a ledger may have recorded the command's id, or else 0.
     """
     token = FencingToken(ending.incarnation if ending.id == command.operation_id else 0, 0)
-    row = OutcomeRow(command.index, max(command.attempt, 1), AttemptVerdict.SUCCEEDED, ending.result, "", 0)
+    result = OMITTED_RESULT if ending.result == WITHHELD else ending.result
+    row = OutcomeRow(command.index, max(command.attempt, 1), AttemptVerdict.SUCCEEDED, result, "", 0)
     return Outcome(command.resource, token, [row])
 
 

@@ -21,6 +21,7 @@ ROW_CHARACTERS = 1 << 18
 DIGEST_BYTES = 9
 """How much of a plain success's digest is kept. It only has to tell apart the commands that have had one id."""
 SUPERSEDED = "not executed: its command had another ending before the restore"
+WITHHELD = b"null  "  # This stands for the result of a command that did not come from this source.
 _SUCCEEDED = CommandState.SUCCEEDED
 _SUCCESS_CHARACTERS = 32
 _MANY = '{"id":"",'
@@ -68,6 +69,11 @@ class KeptEnding(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     def is_plain(self) -> bool:
         """Whether this is a success, and the only ending of its command. Its index is not kept."""
         return not self.index
+
+    @property
+    def cannot_report(self) -> bool:
+        """Whether its follow-up would need the result, which only the resource or an operator can give now."""
+        return self.result == WITHHELD and bool(self.follow_up)
 
     def is_of(self, digest: bytes) -> bool:
         return self.digest[:DIGEST_BYTES] == digest[:DIGEST_BYTES]

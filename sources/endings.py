@@ -16,7 +16,6 @@ from msgspec.structs import replace
 
 from ..outbox.state import codec
 from ..outbox.state.causes import Cause, kind_of
-from ..outbox.state.codec import OMITTED_RESULT
 from ..outbox.state.command_state import CommandState
 from ..outbox.state.follow_up_ids import follow_up_id_of
 from ..outbox.state.follow_ups import origin_of
@@ -28,7 +27,8 @@ from ..outbox.state.receipt import Receipt, enqueuing_entry, is_of_row
 from ..outbox.state.record import AT_REST, CommandRecord
 from ..outbox.state.runs import run_index
 from ..raft.core.entry import Entry, EntryKind
-from .ending_rows import DIGEST_BYTES, KeptEnding, encode
+from .ending_rows import DIGEST_BYTES, WITHHELD, KeptEnding, encode
+from .kept import KeptRows
 from .table import Table, run_on
 
 HOLD_S = 2.0
@@ -94,8 +94,8 @@ class WaitForEndings:
 class EndingKeeper:
     """Serves one relay. The two methods that write run on the relay's thread, and the rest on the node's loop."""
 
-    def __init__(self, machine: OutboxMachine, incarnation: int, now_ns: Callable[[], int]) -> None:
-        self._machine = machine
+    def __init__(self, machine: OutboxMachine, incarnation: int, now_ns: Callable[[], int], kept: KeptRows) -> None:
+        self._machine, self._entered = machine, kept.entered
         self._incarnation = incarnation
         self._now_ns = now_ns
         self._node_loop = asyncio.get_running_loop()
@@ -234,7 +234,9 @@ class EndingKeeper:
             if origin.index >= command.index:
                 break  # The id has been used again.
             command = origin
-        return is_of_row(command.receipt) and Receipt.decode(command.receipt).table in self.tables
+        if is_of_row(command.receipt):
+            return Receipt.decode(command.receipt).table in self.tables
+        return bool(self._entered) and (command.operation_id, command.digest) in self._entered
 
     def _success(self, command: CommandRecord) -> KeptEnding:
         on_end, row = self._machine.on_end.get((command.resource, command.effect)), command.rows[-1]
@@ -245,7 +247,7 @@ class EndingKeeper:
             row.time_ns,
             0,
             _SUCCEEDED,
-            result=command.result if command.result in _NO_RESULTS or self._is_own(command) else OMITTED_RESULT,
+            result=command.result if command.result in _NO_RESULTS or self._is_own(command) else WITHHELD,
             follow_up=follow_up_id_of(self._machine, command, row) if on_end and _SUCCEEDED in on_end.states else "",
         )
 
@@ -277,7 +279,7 @@ class EndingKeeper:
         )
         if self._is_own(command):
             return ending
-        result = ending.result if ending.result in _NO_RESULTS else OMITTED_RESULT
+        result = ending.result if ending.result in _NO_RESULTS else WITHHELD
         error = ending.error and error_for(ending.causes, _WITHHELD, name)
         return replace(ending, result=result, error=error, withheld=True)
 

@@ -43,6 +43,8 @@ class KeptRows:
         self._loop = loop
         self._service = service
         self._cancellations = cancellations
+        self.entered = set[tuple[str, bytes]]()
+        """The id and the digest of each command that was entered. Such a command has no receipt."""
 
     async def read(self, table: Table, since: int, offered: Collection[int]) -> int:
         """Enter the rows that were deleted after the stamp ``since``, and the ``offered`` rows that still exist.
@@ -121,6 +123,7 @@ class KeptRows:
                 reading.refused[RowTrace(row.id, kept.serial, row.created_s)] = row.operation_id, digest(command)
             if not deleted and (refused or command is None):
                 blocked.add((row.resource, row.lane))
+        self.entered.update((name, digest(each)) for name, each in commands.items())
         await self._restoration.commit(*commands.values())
         return list(commands)
 

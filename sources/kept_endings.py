@@ -11,14 +11,14 @@ import msgspec
 from msgspec.structs import replace
 
 from ..outbox.state.causes import Cause
-from ..outbox.state.codec import OMITTED_RESULT, LostEnding
+from ..outbox.state.codec import LostEnding
 from ..outbox.state.command_state import CommandState
 from ..outbox.state.follow_up_ids import incarnation_of, is_stable_id
 from ..outbox.state.machine import OutboxMachine
 from ..outbox.state.on_end import MACHINE, is_follow_up_id, is_timer
 from ..outbox.state.record import FINAL, CommandRecord
 from ..outbox.state.runs import run_index
-from .ending_rows import DIGEST_BYTES, KeptEnding, superseded_follow_up, unfinished_follow_up
+from .ending_rows import DIGEST_BYTES, WITHHELD, KeptEnding, superseded_follow_up, unfinished_follow_up
 from .renamed_follow_ups import RenamedFollowUps
 
 
@@ -74,7 +74,7 @@ class KeptEndings:
         else:
             self._renamed.note(older, newer)
             # Another source may have the content that this one lacks.
-            if (newer.withheld or newer.result == OMITTED_RESULT) and not older.withheld and newer.state is older.state:
+            if (newer.withheld or newer.result == WITHHELD) and not older.withheld and newer.state is older.state:
                 return replace(newer, result=older.result, error=older.error, withheld=False)
         return newer
 
@@ -105,13 +105,11 @@ class KeptEndings:
     def own(self, command: CommandRecord) -> KeptEnding | None:
         """The ending under the command's own id, unless the command was submitted or redriven after it."""
         name = command.operation_id
-        if name not in self._latest or not (ending := self.find(name, command.digest)):
+        if not (ending := self.find(name, command.digest)) or self._lacks_result(command, ending):
             return None
         is_delivered = command.resource == MACHINE and ending.state is CommandState.SUCCEEDED
         if is_delivered or is_timer(command.resource, command.effect):
             return None  # The machine has gone back with the log, so it needs this command again.
-        if ending.result == OMITTED_RESULT and ending.follow_up and not self._is_reported(command, ending):
-            return None  # Its follow-up needs the result, which only the resource or an operator can give now.
         written_ns, window_ns = self._written_ns(name), self._machine.retention.age_limit_ns
         if ending.state in FINAL and window_ns and written_ns > ending.time_ns + window_ns:
             return None  # The row was written after the old command was forgotten, so it is new work.
@@ -120,12 +118,15 @@ class KeptEndings:
         start = next((row for row in command.history if row.index >= run_index(command)), None)
         return ending if not start or start.time_ns <= ending.time_ns or Cause.KEPT_SUCCESS in start.causes else None
 
-    def _is_reported(self, command: CommandRecord, ending: KeptEnding) -> bool:
-        """Whether the ending's follow-up has succeeded, at a target that has not gone back with the log."""
-        on_end = self._machine.on_end.get((command.resource, command.effect))
-        report = self._latest.get(ending.follow_up or "")
-        is_delivered = report is not None and report.state is CommandState.SUCCEEDED
-        return not on_end or (is_delivered and on_end.resource != MACHINE)
+    def _lacks_result(self, command: CommandRecord, ending: KeptEnding) -> bool:
+        """Whether a follow-up needs the withheld result: it has to run again, as has one that needs its result."""
+        key = command.resource, command.effect
+        while ending.cannot_report and (target := self._machine.on_end.get(key)):
+            report = self._latest.get(ending.follow_up or "")
+            if target.resource == MACHINE or report is None or report.state is not CommandState.SUCCEEDED:
+                return True
+            ending, key = report, (target.resource, target.effect)
+        return False
 
     def of_follow_up(self, command: CommandRecord) -> KeptEnding | None:
         """For a follow-up that a restore has created, the latest state that it had in the earlier incarnation.
@@ -145,5 +146,6 @@ class KeptEndings:
         if incarnation_of(self._machine, command) <= ending.incarnation:
             return None  # The follow-up comes from the backup, so ``own`` finds its ending.
         if is_reported:
-            return self._latest.get(name) or unfinished_follow_up(ending)
+            own = self._latest.get(name)
+            return own if own and not self._lacks_result(command, own) else unfinished_follow_up(ending)
         return superseded_follow_up(ending, origin)

@@ -7,7 +7,7 @@ from typing import IO, Any
 
 from ...outbox.state.codec import Command, check_command
 from ..metadata import environment_trace, metadata_option
-from ..spaces import outer_space_warning
+from ..payload import outer_space_warning
 from .fields import FieldCheck, Fields, mapping_option
 from .layout import Doubt, Reading, Record, Skipped
 from .rows import Refusal, Row, parse_row, read_ahead

@@ -6,7 +6,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from ...base.errors import StorageCorrupt, StorageError, StorageFull
-from ...storage.failures import disk_failure, out_of_descriptors
+from ...storage.failures import disk_errors, out_of_descriptors
 from ...storage.shortage import shortage_behind
 from ..hosts.disk.bookmarks import MOVE_AWAY, StateDamaged
 
@@ -81,9 +81,8 @@ def storage_failure(error: BaseException, path: Path) -> StorageError:
 def storage_errors(doing: str, path: Path) -> Iterator[None]:
     """For fencepost's own statements and file operations, whose errors are never the application's fault."""
     try:
-        yield
-    except OSError as error:
-        raise disk_failure(error, doing, path) from error
+        with disk_errors(doing, path):
+            yield
     except sqlite3.Error as error:
         failure = storage_failure(error, path)
         raise failure from failure.__cause__ or error

@@ -70,10 +70,7 @@ _RULES: dict[int, Callable[[OutboxState, Entry, Any], Any]] = {
     codec.DISMISS: contradictions.apply_dismiss,
     codec.LOST_ENDING: lost_endings.apply_lost_ending,
 }
-
-
-def _is_redrive(entry: Entry) -> bool:
-    return entry.data[1:2] == bytes([codec.REDRIVE])
+_REDRIVE = bytes([codec.REDRIVE])
 
 
 def _is_reversed(later: CommandRecord, earlier: CommandRecord) -> bool:
@@ -107,7 +104,7 @@ class OutboxMachine(OutboxState):
                 results.append(_RULES[entry.data[1]](self, entry, decoded))
                 if (self.on_end or self.losses.by_number) and type(results[-1]) is list:
                     follow_ups.create_follow_ups(self, entry, results[-1])
-                if self.put_back and not any(_is_redrive(each) for each in entries[start + 1 : start + 2]):
+                if self.put_back and not any(each.data[1:2] == _REDRIVE for each in entries[start + 1 : start + 2]):
                     self._sort_put_back()
             entry = entries[len(results) - 1]
             if self.compact:

@@ -133,4 +133,4 @@ def _has_ended(command: CommandRecord, ending: KeptEnding | None) -> bool:
     """
     if ending is None or not ending.is_of(command.digest) or command.resource == MACHINE:
         return False
-    return ending.cancel or ending.state in TERMINAL
+    return ending.cancel or (ending.state in TERMINAL and not ending.cannot_report)

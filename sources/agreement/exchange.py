@@ -64,7 +64,7 @@ class Exchange:
         self._gate = gate
         self._now_ns = records.effects.now_ns
         self._kept, self._is_awaited = kept, name in gate.unread
-        self.endings = EndingKeeper(records.machine, tenure.token.incarnation, self._now_ns)
+        self.endings = EndingKeeper(records.machine, tenure.token.incarnation, self._now_ns, kept)
         self._node_loop = asyncio.get_running_loop()
         self.is_compared = False
         """Whether the table was compared with the log, and has not failed or changed since."""
@@ -258,7 +258,8 @@ class Exchange:
 
     def _plan(self, source: SourceState) -> None:
         self._keeps = source.can_keep and bool(self.keep_ns)
-        self.endings.tables |= {table_number(self._name), table_number(source.stamp.history or self._name)}
+        names = self._name, source.stamp.history, self._records.latest(self._key).history
+        self.endings.tables.update(map(table_number, filter(None, names)))
         self.endings.begin(keeps=(keeps_endings := self._keeps and source.can_keep_endings))
         parts = self.keep_ns, self._records.machine, self._now_ns, self._node_loop
         self._pruner = KeptPruner(*parts, self.endings.ending_of if keeps_endings else None) if self._keeps else None

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Collection, Mapping
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from msgspec import structs
 
@@ -31,9 +31,7 @@ from ...base.errors import (
 from ...raft.core.level import FIRST_VERSIONS, SUPPORTED_LEVEL, KnownLevels, check_release
 from ..address import dialable
 from .codec import Hello, Welcome
-
-if TYPE_CHECKING:  # Clients load this module, and must start without the logging library.
-    from .history import History
+lazy from .history import History  # Clients load this module, and must start without the logging library.
 
 PEER_VERSION = 3
 """Version 2 added snapshots, leadership transfer, follower reads and replies on incoming connections. Version 3 added

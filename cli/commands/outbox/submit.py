@@ -18,10 +18,9 @@ from ...app import CLIENT_TIMEOUT_S, PATH, Session, UsageProblem, run_async, sub
 from ...input_files import read_payload, stdin_has_input
 from ...metadata import environment_trace, metadata_option
 from ...output import Unfinished
-from ...payload import parse_json, time_option
+from ...payload import outer_space_warning, parse_json, time_option
 from ...replays import Sender
 from ...scheduled import not_due, schedule_text, scheduled_beyond
-from ...spaces import outer_space_warning
 from ...unknown_names import require_defined
 from ...waiting import explained
 from ..completers import effect_names, resource_names
