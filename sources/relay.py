@@ -182,7 +182,7 @@ class Relay:
             if rested and (advanced or not more) and (stranded or self._skipped.paused or self._skipped.deferred):
                 resumed_at = time()
                 self._passes.begin()
-                if await self._on_node(self._submitter.resume, stranded):
+                if await run_on(self._node_loop, self._submitter.resume, stranded):
                     self._rewind()
                     continue
             if not found:
@@ -251,7 +251,7 @@ class Relay:
 
     async def _submit(self, batch: Batch, more: bool) -> Outcome | None:
         """Waits while the cluster takes no rows. Returns None if the relay is stopped meanwhile."""
-        while (outcome := await self._on_node(self._submitter.submit, batch, more)) is None:
+        while (outcome := await run_on(self._node_loop, self._submitter.submit, batch, more)) is None:
             if self.stop.cancelled():
                 return None
             await self.exchange.tend(self._table)
@@ -313,14 +313,14 @@ class Relay:
             found += await self._table.cancellations(again=again)
         self._delivered.update(row_id for row_id, *_ in found)
         if found or (again and self._cancellations.notes) or self._cancellations.awaited_since is not None:
-            await self._on_node(self._cancellations.deliver, found, requests, read_ns, again)
+            await run_on(self._node_loop, self._cancellations.deliver, found, requests, read_ns, again)
         else:
             self._cancellations.read_ns = read_ns  # Nothing waits for this read, so the node's loop is not woken.
 
     async def sweep(self) -> None:
         """Delete the rows of cancelled commands once the log has them, and then their cancellations."""
         cancellations, time = self._cancellations, asyncio.get_running_loop().time
-        names = await self._on_node(cancellations.to_sweep)
+        names = await run_on(self._node_loop, cancellations.to_sweep)
         finished, requests, after = set(names), list[Row](), FIRST_ID
         await self._compare_clocks()
         self._sweeps.begin()
@@ -334,13 +334,13 @@ class Relay:
             requests += [row for row in rows if row.is_cancellation and row.id in self._delivered]
             rows = [row for row in rows if not row.is_cancellation]
             untaken = [row for row in rows if row[:2] not in self._undeleted]
-            late = await self._on_node(cancellations.late_among, untaken)
+            late = await run_on(self._node_loop, cancellations.late_among, untaken)
             finished -= await self._refuse([(row, error) for row, error in late.items() if error])
             _, unfinished = await self._take_cancelled([row for row in rows if row not in late])
             finished -= unfinished
-        finished = await self._on_node(cancellations.honoured, finished)
+        finished = await run_on(self._node_loop, cancellations.honoured, finished)
         finished -= await self._delete([row for row in requests if row.operation_id in finished])
-        await self._on_node(cancellations.swept, finished)
+        await run_on(self._node_loop, cancellations.swept, finished)
         self._sweep_at = time() + max(self._sweeps.rest_s, 0 if len(finished) == len(names) else SURVEY_S)
         asyncio.get_running_loop().call_at(self._sweep_at, self._table.wake)
 
@@ -377,7 +377,7 @@ class Relay:
             if row not in commands and row.operation_id in cancellations.notes:
                 done.append(row)
         valid, unrenamed = set(commands), await self._rename_cancelled(commands)
-        entered = await self._on_node(cancellations.enter, commands, self.exchange.receipts(self._table))
+        entered = await run_on(self._node_loop, cancellations.enter, commands, self.exchange.receipts(self._table))
         has_new_ids = any(row.operation_id not in unrenamed for row in valid.difference(commands))
         lacking = None if has_new_ids else sorted(valid.difference(entered))
         return lacking, unrenamed | await self._delete(done + entered)
@@ -413,7 +413,7 @@ class Relay:
         try:
             decoded = [(row, self._decode(row)) for row in await table.rows_of(self._owner, [operation_id])]
             valid = [(row, each.command) for row, each in decoded if isinstance(each, Submission)]
-            if not valid or not await self._on_node(self._submitter.would_accept, valid[0][1]):
+            if not valid or not await run_on(self._node_loop, self._submitter.would_accept, valid[0][1]):
                 return
             # Mark the last of the rows, because a cancellation withdraws only itself and the rows before it.
             if not await table.settle([], [(valid[-1][0], Reason(note).marked)]):
@@ -423,7 +423,7 @@ class Relay:
             self._table.wake()
             await table.close()
         knows, notes = self._submitter.knows, self._cancellations.notes
-        while not await self._on_node(knows, operation_id) or operation_id in notes:
+        while not await run_on(self._node_loop, knows, operation_id) or operation_id in notes:
             if self.stop.cancelled():
                 raise Busy(f"the cancellation of {operation_id!r} is stored, and not delivered yet", next_step="retry")
             await asyncio.sleep(RESUME_S / 5)
@@ -480,9 +480,6 @@ class Relay:
             pace.begin()
             pace.took_s = time() - started if survey else 0
             await asyncio.sleep(max(SURVEY_S, pace.rest_s))
-
-    async def _on_node[T](self, work: Callable[..., Coroutine[Any, Any, T]], *arguments: Any) -> T:
-        return await run_on(self._node_loop, work, *arguments)
 
     def _failed(self, error: Exception) -> None:
         message, remedy = _text_of(error, self._name), error.next_step if isinstance(error, FencepostError) else ""

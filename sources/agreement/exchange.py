@@ -1,8 +1,7 @@
 """Carries out the actions of ``step`` for one relay: the comparison of its table with the log, and then the stamps."""
 
 import asyncio
-from collections.abc import Callable, Collection, Coroutine, Iterable, Sequence
-from typing import Any
+from collections.abc import Callable, Collection, Iterable, Sequence
 
 from ...base.errors import ConfigurationError, NotLeader, WrongCluster
 from ...outbox.capabilities import overlooks_repeats
@@ -94,7 +93,7 @@ class Exchange:
         try:
             source = await table.state()
             self.offered = source.offered
-            actions = await self._on_node(self._compare, source, None)
+            actions = await run_on(self._node_loop, self._compare, source, None)
             while actions:
                 match actions.pop(0):
                     case Claim():
@@ -102,7 +101,7 @@ class Exchange:
                         source = source._replace(owner=owner)
                     case ReadKeptRows(since):
                         recovered = await self._read_back(table, source, since)
-                        actions += await self._on_node(self._compare, source, recovered)
+                        actions += await run_on(self._node_loop, self._compare, source, recovered)
                     case CheckRows(went_back=went_back) as wanted:
                         check = RowCheck(self._name, wanted, self._records, self._tenure)
                         await check.run(table, self._hold_dispatch)
@@ -125,7 +124,7 @@ class Exchange:
         while self._gate.unread:  # noqa: ASYNC110 - only after a restore
             await asyncio.sleep(POLL_S)
         if resources:
-            await self._on_node(self._await_ledgers, resources)
+            await run_on(self._node_loop, self._await_ledgers, resources)
 
     async def _read_back(self, table: Table, source: SourceState, since: int) -> int:
         """Returns the number of deleted rows that a restored log has got back."""
@@ -163,7 +162,7 @@ class Exchange:
 
     async def issue(self, table: Table, rows: int, *, deferred: bool = False) -> Stamp:
         """Issue the stamp to store when this many rows are deleted. Their commands must be committed already."""
-        return await self._on_node(self._issue, table.stamp, rows, deferred)
+        return await run_on(self._node_loop, self._issue, table.stamp, rows, deferred)
 
     async def settle(
         self, table: Table, done: Sequence[Row], refused: Sequence[tuple[Row, str]], stamp: Stamp | None
@@ -186,18 +185,15 @@ class Exchange:
         await self.endings.write_paced(table)
         if self.hurry or now >= self._refresh_at:
             self._refresh_at = now + REFRESH_S
-            if await self._on_node(self.is_outdated):
+            if await run_on(self._node_loop, self.is_outdated):
                 await self.settle(table, [], [], await self.issue(table, 0))
         if self.shortfall and now >= self._look_at:
             self._look_at = now + PRUNE_S
             if shortfall(self._name, await table.state()) != self.shortfall:
                 raise TableChanged
         if self._pruner and now >= self._prune_at:
-            more = await self._on_node(self._may_prune) and await self._pruner.step(table)
+            more = await run_on(self._node_loop, self._may_prune) and await self._pruner.step(table)
             self._prune_at = now if more else now + max(PRUNE_S, pause_s(self.keep_ns))
-
-    async def _on_node[T](self, work: Callable[..., Coroutine[Any, Any, T]], *arguments: Any) -> T:
-        return await run_on(self._node_loop, work, *arguments)
 
     # -- on the node's loop -----------------------------------------------------------------------
 
