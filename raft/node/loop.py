@@ -273,7 +273,8 @@ class RaftLoop:
 
     def propose(self, kind: int, data: Sequence[bytes], sink: ProposalSink, keys: Sequence[Any]) -> None:
         """Propose a client's entries. ``sink`` gets their results by ``keys``, one per entry."""
-        if self.stopped:
+        # Without a leader, this node may be elected in this turn, and would take entries that no leader has checked.
+        if self.stopped or not self.raft.leader:
             sink.refused(keys, "NOT_LEADER", "")
         elif self._buffer.client_bytes >= self.raft.options.uncommitted_bytes_max:
             # The limit on uncommitted entries also applies to the proposals waiting in the buffer.

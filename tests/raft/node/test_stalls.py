@@ -391,3 +391,18 @@ def test_committed_states_are_equal_after_a_restart_of_everything() -> None:
         world.check_equal()
         world.check_store()
         assert leader.record("b").state is CommandState.SUCCEEDED
+
+
+def test_submission_just_before_an_election_does_not_get_past_the_leaders_checks() -> None:
+    with World(voters=("n1",)) as world:
+        node, early = world.nodes["n1"], []
+        turn = node.loop._turn
+
+        def submit_and_turn():
+            if node.loop._inbox and not node.leads:
+                early.extend(world.submit(node, f"early-{len(early)}", at_once=True))
+            turn()
+
+        node.loop._turn = submit_and_turn
+        world.active_leader()
+        assert {world.answer(each).status for each in early} == {AnswerStatus.RETRY}
