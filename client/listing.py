@@ -35,6 +35,8 @@ class Listing(AsyncIterator[CommandSummary]):
             query.limit = int(min(self._left, LIST_LIMIT_MAX))
             page = await self._client.ask(query, timeout_s=self._timeout_s)
             rows, query.after_index = page.brief or page.commands, page.next_after
+            # A leader that does not know the field ignores it, and a request for these rows would hit other commands.
+            rows = [row for row in rows if row.id.startswith(query.prefix)]
             self._left = self._left - len(rows) if page.next_after else 0
         return rows
 
