@@ -7,7 +7,7 @@ from http import HTTPStatus
 from pathlib import Path
 from typing import Any
 
-lazy from django.conf import settings
+lazy from django import conf
 lazy from django.db import transaction
 lazy from django.http import HttpResponse
 lazy from starlette.types import ASGIApp, Receive, Scope, Send
@@ -114,7 +114,7 @@ class Worker:
             return HttpResponse(answer.body, status=answer.status, content_type=answer.content_type)
 
         view.__dict__.update(csrf_exempt=True, login_required=False)
-        for alias in settings.DATABASES:
+        for alias in conf.settings.DATABASES:
             # Handlers run on other threads, where the request's transaction could only block them.
             view = transaction.non_atomic_requests(using=alias)(view)
         return view

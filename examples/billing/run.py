@@ -20,4 +20,4 @@ if __name__ == "__main__":
     host, port = ADDRESS.split(":")
     with provider.listen() as stripe:
         threading.Thread(target=stripe.serve_forever, daemon=True).start()
-        uvicorn.run("billing:app", host=host, port=int(port))
+        uvicorn.run("billing:app", host=host, port=int(port), ws="none")

@@ -269,18 +269,24 @@ def test_a_cancelled_row_runs_only_if_that_is_asked_for(payouts):
     assert paid(payouts) == [("a~r1", 1)]
 
 
+def at_bank(cluster, effect, row, *more):
+    words = "--bulk", file_of(cluster, row), "--lane-field", "payee", "--endpoints", cluster.endpoints
+    return run_json("submit", "bank", effect, *words, *more)
+
+
 def test_replacing_a_dead_letter_frees_its_lane(tmp_path):
-    with Cluster(tmp_path, definitions=PAYOUTS + 'on_dead = "block"\n') as cluster:
-        cluster.client.submit(Command("a", "ledger", "credit", "x", {}, 0, 1))
-        cluster.client.submit(Command("b", "ledger", "credit", "x", {"payee": "x", "cents": 2}), wait=Wait.COMMITTED)
-        assert bulk(cluster, file_of(cluster, "a,x,1"), *REPLACE, "--lane-field", "payee")[0] == 0
-        assert (paid(cluster), cluster.get("a")["state"]) == ([("b", 2), ("a~r1", 1)], "failed")
+    with Cluster(tmp_path, handlers=True, on_dead="block") as cluster:
+        assert cluster.client.submit(Command("a", "bank", "decline", "x")).state == "dead"
+        cluster.client.submit(Command("b", "bank", "pay", "x"), wait=Wait.COMMITTED)
+        assert cluster.get("b")["state"] == "committed"
+        at_bank(cluster, "decline", "a,x,1", *REPLACE)
+        assert [cluster.get(name)["state"] for name in ("a", "b", "a~r1")] == ["failed", "succeeded", "dead"]
 
 
 def test_run_that_waits_behind_a_dead_letter_names_it(tmp_path):
-    with Cluster(tmp_path, definitions=PAYOUTS + 'on_dead = "block"\n') as cluster:
-        cluster.client.submit(Command("stuck", "ledger", "credit", "x", {}, 0, 1))
-        code, body = bulk(cluster, file_of(cluster, "b,x,1"), "--lane-field", "payee", "--timeout", "2s")
+    with Cluster(tmp_path, handlers=True, on_dead="block") as cluster:
+        assert cluster.client.submit(Command("stuck", "bank", "decline", "x")).state == "dead"
+        code, body = at_bank(cluster, "pay", "b,x,1", "--timeout", "2s")
         assert (code, "stuck" in body["problems"][0]["message"]) == (5, True)
 
 
