@@ -68,7 +68,7 @@ if __name__ == "__main__":
     (process := context.Process(target=check)).start()
     process.join()
     while not pathlib.Path("sent").exists():
-        time.sleep(0.05)
+        time.sleep(0.05)  # This only polls: the program must stay up until its node has sent the command.
     sys.exit(process.exitcode)
 """
 ONLY_IN_A_POOL = """

@@ -158,7 +158,7 @@ print(f"{refusal.message}; {refusal.next_step}" if refusal else "admitted")
 )
 def test_own_user_is_admitted_in_a_sandbox_only_if_it_can_be_told_from_others(tmp_path, wrapper, then, says):
     if run_process([*wrapper, "true"], exits=None).returncode:
-        pytest.skip("cannot make this sandbox")
+        pytest.skip("cannot make this sandbox")  # Some machines forbid the namespaces that it needs.
     assert re.search(says, run_process([*wrapper, sys.executable, "-c", CALLS_ITSELF, then], cwd=tmp_path).stdout)
 
 

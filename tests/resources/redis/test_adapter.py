@@ -308,7 +308,7 @@ async def test_an_effect_whose_last_command_fails_leaves_nothing(redis: RedisSer
 
 def needs(server: RedisServer, command: str) -> None:
     if command.lower() not in server.call("ACL", "CAT", "write"):
-        pytest.skip(f"this server has no {command}")
+        pytest.skip(f"this server has no {command}")  # .ci/run repeats these tests on a recent Redis.
 
 
 @pytest.mark.parametrize("denied", ["", "-hpexpiretime"])
