@@ -125,7 +125,7 @@ async def test_a_late_confirmation_repeats_nothing_although_ids_may_be_reused(tm
         await client.resume("target")
         await client.release_cluster()
         machine = cluster.nodes["n1"]._started.server.machine
-        await until(lambda: machine.activations[-1].activation.token.incarnation == 2)
+        await until(lambda: any(each.activation.token.incarnation == 2 for each in machine.activations))
         await until(lambda: time.time_ns() > machine.activations[-1].time_ns + 10**9)
         await log.confirm_delivery("target")
         await deliver(cluster, log)
