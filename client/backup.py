@@ -21,6 +21,9 @@ from .engine import Engine
 lazy from ..storage.backup.files import BackupFile, BackupLabel
 lazy from ..storage.backup.paths import BackupWriter, Target
 
+type _Label = BackupLabel
+"""As the type of a field, the class itself would load the storage package into every client."""
+
 TRIES = 3
 """How often a request is tried if the node is busy, or if a part of the backup does not arrive."""
 PAUSE_S = 1.0
@@ -46,7 +49,7 @@ class Backup:
     """The backup holds the state after this log index."""
     size_bytes: int
     """The size of the state, without the file's header."""
-    _label: BackupLabel = field(repr=False)
+    _label: _Label = field(repr=False)
 
 
 def backup_of(file: BackupFile) -> Backup:

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from ..base.errors import ConfigurationError, NoLeader, NotLeader
 from ..machines.hosts.interface import Answer
@@ -12,8 +12,10 @@ from ..raft.node.reads import unconfirmed
 from ..raft.reports import Consistency
 from ..server.calls.deadlines import Deadlines
 from ..transport.wire.founders import waits_for
-lazy from ..server.node import Server
-lazy from .running_node import RunningNode
+
+if TYPE_CHECKING:
+    from ..server.node import Server
+    from .running_node import RunningNode
 
 READ_PAUSE_S = 0.05
 """Delay before retrying an unconfirmed read, unless the leader changes first."""

@@ -8,12 +8,13 @@ A failure in between leaves the command in doubt.
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any
-
-lazy from sqlalchemy import Connection
-lazy from sqlalchemy.orm import Session
+from typing import TYPE_CHECKING, Any
 
 from ...base.foreign import is_instance
+
+if TYPE_CHECKING:
+    from sqlalchemy import Connection
+    from sqlalchemy.orm import Session
 
 
 @dataclass

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 from enum import StrEnum
-from typing import Any, ClassVar
+from typing import TYPE_CHECKING, Any, ClassVar
 
 from ...base.token import FencingToken
 from ...outbox.requests import Answer
@@ -16,7 +16,9 @@ lazy from ..sim.table import Database
 lazy from ..sim.users.jobs import Invocation, Reply
 lazy from .ledger import Ledger
 lazy from .observed import Leadership, ObservedNode
-lazy from .reference import Replay
+
+if TYPE_CHECKING:
+    from .reference import Replay
 
 
 class PropertyViolated(Violation):

@@ -4,7 +4,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ...raft.core.configuration import Configuration, decode_configuration
 from ...raft.core.entry import Snapshot
@@ -14,8 +14,10 @@ from ...storage.backup.restore import restore_directory, restored_configuration
 from ...testing.virtual.files.disk import SimDisk
 from ..invariants.reference import Replay
 from ..sim.node import DATA_DIRECTORY, peer_address
-lazy from ..sim.world import World
-lazy from .stage import Stage
+
+if TYPE_CHECKING:
+    from ..sim.world import World
+    from .stage import Stage
 
 BACKUP = Path("/backup")
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ast
 import os
 import subprocess
 import sys
@@ -65,6 +66,23 @@ def test_a_planted_violation_is_found(module: str, source: str) -> None:
 )
 def test_allowed_import_is_accepted(module: str, source: str) -> None:
     assert complaints(source, module) == []
+
+
+def lazy_names_in_fields(source: str) -> set[str]:
+    """Defining a dataclass looks up the types of its fields, even if they are strings, and so imports them."""
+    tree = ast.parse(source)
+    imports = [node for node in tree.body if isinstance(node, ast.Import | ast.ImportFrom)]
+    lazy = {(each.asname or each.name).partition(".")[0] for node in imports if node.is_lazy for each in node.names}
+    members = [member for node in ast.walk(tree) if isinstance(node, ast.ClassDef) for member in node.body]
+    types = [part for member in members if isinstance(member, ast.AnnAssign) for part in ast.walk(member.annotation)]
+    return lazy & {part.id for part in types if isinstance(part, ast.Name)}
+
+
+@pytest.mark.slow
+def test_no_field_of_a_class_makes_a_lazy_import_eager() -> None:
+    assert lazy_names_in_fields("lazy from a import B, C\nclass D:\n    b: B | None") == {"B"}
+    found = {str(path): lazy_names_in_fields(path.read_text(encoding="utf-8")) for path in module_files()}
+    assert not {path: names for path, names in found.items() if names}, "import these under TYPE_CHECKING"
 
 
 def lint_imports(sources: Path) -> subprocess.CompletedProcess[str]:

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Collection, Mapping
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec import structs
 
@@ -31,7 +31,9 @@ from ...base.errors import (
 from ...raft.core.level import FIRST_VERSIONS, SUPPORTED_LEVEL, KnownLevels, check_release
 from ..address import dialable
 from .codec import Hello, Welcome
-lazy from .history import History  # Clients load this module, and must start without the logging library.
+
+if TYPE_CHECKING:
+    from .history import History  # Clients load this module, and must start without the logging library.
 
 PEER_VERSION = 3
 """Version 2 added snapshots, leadership transfer, follower reads and replies on incoming connections. Version 3 added

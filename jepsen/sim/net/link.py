@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
 
 from ....raft.core.messages import Message
 from ....testing.virtual.loop import SimLoop
-lazy from .bytestream import ByteStream
-lazy from .transport import SimTransport
+
+if TYPE_CHECKING:
+    from .bytestream import ByteStream
+    from .transport import SimTransport
 
 
 @dataclass(slots=True, eq=False)
