@@ -42,9 +42,9 @@ def node_notes(status: Status, findings: Sequence[Finding]) -> Iterator[str]:
         yield f"stalled: {status.stalled}"
     if is_halted := bool(halts_of(status)):
         yield "halted"
-    if is_held := any((each.subject, each.cause) == ("cluster", "held") for each in status.findings or ()):
+    if status.is_held:
         yield "held"
-    if not (is_halted or is_held):  # Either would be the error of every resource.
+    if not (is_halted or status.is_held):  # Either would be the error of every resource.
         yield from (f"{name}: {each.last_error}" for name, each in status.resources.items() if each.last_error)
     own = (each for each in findings if (each.subject, each.name) == ("node", status.node_id))
     yield from (_text_of(each) for each in own if each.cause in _IN_TABLE)
