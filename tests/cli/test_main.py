@@ -3,6 +3,7 @@
 import json
 import re
 import shlex
+import signal
 import sys
 import time
 from collections.abc import Iterator, Mapping
@@ -550,3 +551,13 @@ def test_a_closed_output_pipe_causes_no_error_message(tmp_path: Path) -> None:
 def test_running_without_a_command_shows_the_help() -> None:
     result: Any = run()
     assert "DEVELOP AN APPLICATION" in result.stdout + result.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("words", ["jepsen run --seeds 1..1000", "debug storage-workload life --seed 1 --steps 1000"])
+def test_a_long_tool_ends_when_its_terminal_closes(tmp_path, words):
+    process = start(*words.split(), cwd=tmp_path)
+    assert process.stdout.readline()
+    process.send_signal(signal.SIGHUP)
+    process.communicate(timeout=30)
+    assert process.returncode == -signal.SIGHUP

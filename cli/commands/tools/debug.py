@@ -1,14 +1,13 @@
 """``fencepost debug storage-workload|storage-recover``: crash tests of the storage layer.
 
-An external tool interrupts ``storage-workload``, and ``storage-recover`` then checks what is left on disk. Both import
-the test harness lazily.
+An external tool interrupts ``storage-workload``, and ``storage-recover`` then checks what is left on disk.
 """
 
 from pathlib import Path
 
 import click
 
-from ...app import FencepostCommand, UsageProblem, current_session
+from ...app import Session, UsageProblem, subcommand
 from ...output import Renderer
 lazy from ....jepsen.crashes.real import AcksInvalid, judge_folder, live_on, read_acks
 
@@ -18,9 +17,8 @@ STEPS = 30
 _COLUMNS = ("verdict", "acknowledged", "second crashes")
 
 
-@click.command(
+@subcommand(
     "storage-workload",
-    cls=FencepostCommand,
     examples=(
         "fencepost debug storage-workload life --seed 7",
         "fencepost debug storage-workload long-life --seed 7 --steps 60 --thread",
@@ -39,16 +37,15 @@ _COLUMNS = ("verdict", "acknowledged", "second crashes")
     is_flag=True,
     help="Write the log on its own thread, as a node does. The order is then not deterministic.",
 )
-def storage_workload(directory: Path, seed: int, steps: int, thread: bool) -> None:
+def storage_workload(session: Session, directory: Path, seed: int, steps: int, thread: bool) -> None:
     if directory.exists() and (not directory.is_dir() or any(directory.iterdir())):
         raise UsageProblem(f"{directory} is not an empty directory; nothing was done", next_step="name a missing one")
     # The renderer flushes each line. That matters because the tool reading the output may kill this process at once.
     live_on(directory, seed, steps, Renderer().line, threaded=thread)
 
 
-@click.command(
+@subcommand(
     "storage-recover",
-    cls=FencepostCommand,
     examples=(
         "fencepost debug storage-recover cut-off --acks cut-off.acks",
         "fencepost debug storage-recover cut-off --acks cut-off.acks -o json",
@@ -66,9 +63,8 @@ def storage_workload(directory: Path, seed: int, steps: int, thread: bool) -> No
     metavar="FILE",
     help="The workload's output. An incomplete last line is ignored.",
 )
-@click.pass_context
-def storage_recover(ctx: click.Context, directory: Path, acks: Path) -> None:
-    render = current_session().render
+def storage_recover(session: Session, directory: Path, acks: Path) -> int:
+    render = session.render
     try:
         found = judge_folder(directory, read_acks(acks.read_text(encoding="utf-8", errors="replace")))
     except AcksInvalid as error:
@@ -85,4 +81,4 @@ def storage_recover(ctx: click.Context, directory: Path, acks: Path) -> None:
         render.show("StorageVerdict", row, _COLUMNS)
     for problem in found.problems:
         render.notice(f"  {problem}")
-    ctx.exit(EXIT_BAD if found.problems else 0)
+    return EXIT_BAD if found.problems else 0

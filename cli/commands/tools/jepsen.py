@@ -1,4 +1,4 @@
-"""``fencepost jepsen check``: whether recorded histories are linearizable. Imports the checkers lazily."""
+"""``fencepost jepsen check``: whether recorded histories are linearizable."""
 
 from pathlib import Path
 from typing import Any
@@ -6,7 +6,7 @@ from typing import Any
 import click
 
 from ....base.errors import HistoryInvalid
-from ...app import FencepostCommand, current_session
+from ...app import Session, subcommand
 from ...output import Renderer
 lazy from ....testing.checkers import STEPS_MAX, Explanation, History, Judgement, describe, lines, read_history
 lazy from ....testing.checkers import check as judge
@@ -16,9 +16,8 @@ EXIT_ILLEGAL, EXIT_UNKNOWN = 8, 1
 _COLUMNS = ("file", "verdict", "model", "operations", "keys", "steps")
 
 
-@click.command(
+@subcommand(
     "check",
-    cls=FencepostCommand,
     examples=("fencepost jepsen check history.jsonl", "fencepost jepsen check history.jsonl ledger.jsonl -v"),
     help="Check recorded histories (one JSON operation per line) for linearizability. Prints `FILE ok`, "
     "`FILE illegal`, or `FILE unknown` if the search reached its limit. With -v, shows on stderr the first response "
@@ -29,9 +28,7 @@ _COLUMNS = ("file", "verdict", "model", "operations", "keys", "steps")
 )
 @click.argument("files", metavar="FILE…", nargs=-1, required=True)
 @click.option("--steps", type=click.IntRange(1), metavar="N", help="Search limit per key. Default: five million.")
-@click.pass_context
-def check(ctx: click.Context, files: tuple[str, ...], steps: int | None) -> None:
-    session = current_session()
+def check(session: Session, files: tuple[str, ...], steps: int | None) -> int:
     render = session.render
     rows: list[dict[str, Any]] = []
     bad = False
@@ -54,7 +51,7 @@ def check(ctx: click.Context, files: tuple[str, ...], steps: int | None) -> None
         render.show("HistoryVerdictList", {"items": rows}, _COLUMNS, rows="items")
     verdicts = {row["verdict"] for row in rows}
     code = EXIT_ILLEGAL if "illegal" in verdicts else EXIT_UNKNOWN if "unknown" in verdicts else 0
-    ctx.exit(HistoryInvalid.exit_code if bad else code)
+    return HistoryInvalid.exit_code if bad else code
 
 
 def _row(file: str, history: History, judgement: Judgement) -> dict[str, Any]:

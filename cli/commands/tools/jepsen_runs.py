@@ -1,4 +1,4 @@
-"""``fencepost jepsen run`` and ``replay``: seeded simulations. Imports the simulator lazily."""
+"""``fencepost jepsen run`` and ``replay``: seeded simulations."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -7,7 +7,8 @@ from typing import Any
 import click
 
 from ....base.units import SECOND
-from ...app import FencepostCommand, current_session
+from ...app import Session, subcommand
+from ...output import Renderer
 lazy from ....jepsen.proof.mutants import MUTANTS
 lazy from ....jepsen.proof.plan import Plan, from_json, to_json
 lazy from ....jepsen.proof.replay import replay_command, run_plan
@@ -57,9 +58,8 @@ class FaultNumbers(click.ParamType[tuple[int, ...]]):
         return tuple(sorted({int(part) for part in parts}))
 
 
-@click.command(
+@subcommand(
     "run",
-    cls=FencepostCommand,
     examples=("fencepost jepsen run --seeds 1..2", "fencepost jepsen run --seeds 7 --nodes 5 -o json"),
     help="Simulate a cluster under faults, once per seed, and check the invariants after every event. Prints "
     "`SEED ok` or `SEED violated`, and on stderr a replay command for each violation.\n\n"
@@ -67,22 +67,20 @@ class FaultNumbers(click.ParamType[tuple[int, ...]]):
 )
 @click.option("--seeds", type=SeedRange(), required=True, metavar="A..B", help="A seed or an inclusive range.")
 @_NODES
-@click.pass_context
-def run(ctx: click.Context, seeds: range, nodes: int | None) -> None:
-    render = current_session().render
+def run(session: Session, seeds: range, nodes: int | None) -> int:
+    render = session.render
     rows = []
     for seed in seeds:
         plan = plan_of(seed, nodes=nodes)
         result, _ = run_plan(plan)
-        rows.append(_report(plan, result))
+        rows.append(_report(render, plan, result))
     if render.format in ("json", "tsv"):
         render.show("SeedResultList", {"items": rows}, _COLUMNS, rows="items")
-    ctx.exit(EXIT_VIOLATED if any(row["verdict"] != "ok" for row in rows) else 0)
+    return EXIT_VIOLATED if any(row["verdict"] != "ok" for row in rows) else 0
 
 
-@click.command(
+@subcommand(
     "replay",
-    cls=FencepostCommand,
     examples=("fencepost jepsen replay 7", "fencepost jepsen replay 7 --faults 0,2 --safety 4.5 --quiet-for 0 -v"),
     help="Replay one seed exactly, or with fewer faults or for less time. A violation prints its reason and the last "
     "events on stderr. With -v, every run prints its plan and last events; jepsen/README.md explains the format.\n\n"
@@ -101,12 +99,10 @@ def run(ctx: click.Context, seeds: range, nodes: int | None) -> None:
 )
 @click.option("--mutant", default="", metavar="NAME", help="Plant this bug in the code.")
 @click.option("--shrink", is_flag=True, help="Find the smallest plan that fails the same way.")
-@click.pass_context
-def replay(ctx: click.Context, /, seed: int, shrink: bool, mutant: str, save_plan: Path | None, **asked: Any) -> None:
-    session = current_session()
+def replay(session: Session, /, seed: int, shrink: bool, mutant: str, save_plan: Path | None, **asked: Any) -> int:
     if mutant and mutant not in MUTANTS:
-        raise click.BadParameter(f"no mutant {mutant!r}", ctx, param_hint="--mutant")
-    plan = _plan(ctx, seed, **asked)
+        raise click.BadParameter(f"no mutant {mutant!r}", param_hint="--mutant")
+    plan = _plan(seed, **asked)
     if save_plan is not None:
         save_plan.write_text(to_json(plan) + "\n", encoding="utf-8")
     result, simulation = run_plan(plan, mutant=mutant)
@@ -121,14 +117,13 @@ def replay(ctx: click.Context, /, seed: int, shrink: bool, mutant: str, save_pla
             session.render.notice(f"{kept:4} {fault.at_ns / SECOND:10.3f} s  {fault.kind:24} {what}")
     if result.failure or session.settings.verbose:
         session.render.notice(result.failure.text if result.failure else simulation.world.trace.story())
-    row = _report(plan, result, mutant)
+    row = _report(session.render, plan, result, mutant)
     if session.render.format in ("json", "tsv"):
         session.render.show("SeedResult", row, _COLUMNS)
-    ctx.exit(EXIT_VIOLATED if result.failure is not None else 0)
+    return EXIT_VIOLATED if result.failure is not None else 0
 
 
 def _plan(
-    ctx: click.Context,
     seed: int,
     *,
     nodes: int | None,
@@ -144,7 +139,7 @@ def _plan(
         try:
             plan = from_json(plan_file.read_text(encoding="utf-8"))
         except (OSError, ValueError) as error:
-            raise click.BadParameter(f"{plan_file}: {error}", ctx, param_hint="--plan") from error
+            raise click.BadParameter(f"{plan_file}: {error}", param_hint="--plan") from error
     if clients is not None:
         plan = plan._replace(clients=clients)
     if faults is not None:
@@ -158,9 +153,8 @@ def _plan(
     return plan
 
 
-def _report(plan: Plan, result: Result, mutant: str = "") -> dict[str, Any]:
+def _report(render: Renderer, plan: Plan, result: Result, mutant: str = "") -> dict[str, Any]:
     """Return the row for one seed's result, and print it now if the output format is line by line."""
-    render = current_session().render
     failure = result.failure
     row = {
         "seed": result.seed,
